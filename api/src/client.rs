@@ -78,6 +78,7 @@ pub struct Client {
     labels: Option<MetadataValue<Binary>>,
     condition: Option<Condition>,
     deadline: Duration,
+    attempt: Duration,
 }
 
 struct Shared {
@@ -106,7 +107,21 @@ impl Client {
         let endpoints = open(endpoints, &tls::client_tls_ca(ca_pem).judged(tls::none_of_the_past()))?;
         let shared =
             Arc::new(Shared { endpoints, preferred: AtomicUsize::new(0), leader: AtomicUsize::new(0), authorization });
-        Ok(Self { shared, at: None, omitted: None, labels: None, condition: None, deadline: DEFAULT_DEADLINE })
+        Ok(Self {
+            shared,
+            at: None,
+            omitted: None,
+            labels: None,
+            condition: None,
+            deadline: DEFAULT_DEADLINE,
+            attempt: retry::ATTEMPT_TIMEOUT,
+        })
+    }
+
+    /// Returns the same client for calls that wait for another server, such as Ceph: a controller gets half a minute for each.
+    #[must_use]
+    pub fn patient(self) -> Self {
+        Self { attempt: DEFAULT_DEADLINE, deadline: self.deadline + DEFAULT_DEADLINE, ..self }
     }
 
     /// Returns the same client, whose calls give up after `deadline`.

@@ -88,6 +88,7 @@ pub mod invoice;
 pub mod labels;
 pub mod listen;
 pub mod probe;
+pub mod public;
 pub mod qcow2;
 pub mod quorum_backup;
 pub mod resolver;
@@ -100,6 +101,7 @@ pub mod text;
 pub mod tls;
 pub mod token;
 pub mod transfer_budget;
+pub mod upkeep;
 
 mod options;
 mod pem_file;
@@ -113,6 +115,7 @@ pub use model::{
     moment, quantity, scaling,
     setting::{CPU_MODEL, MACHINE_TYPE, STORAGE_POOL},
 };
+pub use pem_file::replace as replace_private_file;
 
 /// Parses a point in the history: a log index, a time, or an age such as `2h` or `7d ago`.
 ///

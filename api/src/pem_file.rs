@@ -62,7 +62,7 @@ pub(crate) fn write(path: &Path, blocks: &[&str]) -> Result<(), TlsError> {
 }
 
 /// Replaces a file atomically: writes a temporary file, syncs it, renames it and syncs the directory. The mode is 0600.
-pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     if !dir.exists() {
         use std::os::unix::fs::DirBuilderExt;

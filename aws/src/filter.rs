@@ -91,9 +91,9 @@ fn resolve(model: &Model, shape: &str, name: &str) -> Option<(Vec<String>, Strin
 }
 
 impl Filter {
-    /// Returns whether a row passes. A filter without values passes all rows.
+    /// Returns whether a row passes. A filter without values passes none.
     pub fn passes(&self, row: &Value) -> bool {
-        self.values.is_empty() || self.finds(row, &self.path)
+        self.finds(row, &self.path)
     }
 
     fn finds(&self, value: &Value, path: &[String]) -> bool {
@@ -108,31 +108,25 @@ impl Filter {
     }
 }
 
-/// Matches text against a pattern with `*`, `?`, and `\` before a character that stands for itself.
+/// Matches text against a pattern with `*`, `?` for one character or none, and `\` before a character that stands for itself.
 pub(crate) fn matches(pattern: &str, text: &str) -> bool {
-    let (mut pattern, mut text) = (pattern.chars(), text.chars());
-    // Only the last star ever has to take more, which bounds the time.
-    let mut star = None;
-    loop {
-        let fits = match pattern.next() {
-            Some('*') => {
-                star = Some((pattern.clone(), text.clone()));
-                continue;
-            }
-            None if text.as_str().is_empty() => return true,
-            None => false,
-            Some('?') => text.next().is_some(),
-            Some('\\') => text.next() == pattern.next().or(Some('\\')),
-            char => text.next() == char,
-        };
-        if !fits {
-            let Some((after, taken)) = star.as_mut() else { return false };
-            if taken.next().is_none() {
-                return false;
-            }
-            (pattern, text) = (after.clone(), taken.clone());
-        }
-    }
+// The offsets in the text at which the pattern so far can end, rising. They bound the time by the product of both lengths.
+let (mut ends, mut pattern) = (vec![0], pattern.chars());
+let step = |at: usize| text[at..].chars().next().map(|it| (it, at + it.len_utf8()));
+while let Some((wanted, first)) = pattern.next().zip(ends.first().copied()) {
+match wanted {
+'*' => ends = (first..=text.len()).filter(|at| text.is_char_boundary(*at)).collect(),
+'?' => {
+ends = ends.iter().flat_map(|at| [*at, step(*at).map_or(*at, |it| it.1)]).collect();
+ends.dedup();
+}
+_ => {
+let wanted = if wanted == '\\' { pattern.next().unwrap_or(wanted) } else { wanted };
+ends.retain_mut(|at| step(*at).filter(|it| it.0 == wanted).map(|it| *at = it.1).is_some());
+}
+}
+}
+ends.last() == Some(&text.len())
 }
 
 #[cfg(test)]
@@ -143,11 +137,11 @@ mod tests {
 
     #[test]
     fn patterns_have_stars_question_marks_and_escapes() {
-        for (pattern, text) in [("", ""), ("*", ""), ("a*c", "abcbc"), ("?é*", "éé"), ("a\\*", "a*"), ("*a*b", "aab")]
+        for (pattern, text) in [("", ""), ("*", ""), ("a?", "a"), ("?a", "a"), ("a*c", "abcbc"), ("?é*", "éé"), ("a\\*", "a*"), ("*a*b", "aab")]
         {
             assert!(matches(pattern, text), "{pattern} {text}");
         }
-        for (pattern, text) in [("", "a"), ("?", ""), ("a*c", "abcb"), ("a\\*", "ab"), ("A", "a")] {
+        for (pattern, text) in [("", "a"), ("a?", "abc"), ("a*c", "abcb"), ("a\\*", "ab"), ("A", "a")] {
             assert!(!matches(pattern, text), "{pattern} {text}");
         }
     }

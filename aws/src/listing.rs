@@ -24,6 +24,7 @@ pub(crate) struct Listing {
     after: Option<(usize, String)>,
     /// The member of the answer that has the cursor.
     next: &'static str,
+action: &'static str,
 }
 
 /// Rows that a request names. Each must exist.
@@ -44,7 +45,7 @@ impl Call {
         }
         let position = |cursor: &String| {
             let text = String::from_utf8(BASE64_URL_SAFE_NO_PAD.decode(cursor).ok()?).ok()?;
-            text.strip_prefix(CURSOR).map(|key| (key.len(), key.to_owned()))
+            text.strip_prefix(self.action)?.strip_prefix(CURSOR).map(|key| (key.len(), key.to_owned()))
         };
         let wrong = || Error::new("InvalidNextToken", "The token of the page is not one that this action gave.");
         let cursor = self.text("NextToken").or_else(|| self.text("Marker"));
@@ -52,7 +53,7 @@ impl Call {
         let output = model.actions.get(self.action).and_then(|operation| operation.output.as_deref());
         let next = if model.has(output, "NextMarker") { "NextMarker" } else { "NextToken" };
         let filters = filter::take(self, model, shape, aliases)?;
-        Ok(Listing { params: Params::clone(self), key, filters, named: Vec::new(), limit, after, next })
+        Ok(Listing { params: Params::clone(self), key, filters, named: Vec::new(), limit, after, next, action: self.action })
     }
 }
 
@@ -94,7 +95,7 @@ impl Listing {
         rows.dedup();
         let limit = self.limit.map_or(usize::MAX, |limit| limit as usize);
         let last = rows.get(limit).and(rows.get(limit - 1));
-        let next = last.map(|last| BASE64_URL_SAFE_NO_PAD.encode(format!("{CURSOR}{}", position(last).1)));
+        let next = last.map(|last| BASE64_URL_SAFE_NO_PAD.encode(format!("{}{CURSOR}{}", self.action, position(last).1)));
         rows.truncate(limit);
         Ok((rows, next))
     }

@@ -104,6 +104,9 @@ pub enum Command {
     /// GPUs and other devices that nodes hand to machines
     #[command(subcommand)]
     DeviceClass(machines::device_class::DeviceClassCommand),
+    /// Where alerts are sent: mail, webhooks, Alertmanager, pings
+    #[command(subcommand)]
+    Receiver(quorum::receiver::ReceiverCommand),
     /// Problems that need a person's attention now
     #[command(subcommand)]
     Alert(quorum::alert::AlertCommand),
@@ -217,6 +220,7 @@ pub async fn run(command: Command, global: &Global, format: Format) -> Result<()
         Command::Token(command) => tenants::token::run(command, &context()?).await,
         Command::Login(args) => tenants::login::run(&args, global, format).await,
         Command::DeviceClass(command) => machines::device_class::run(command, &context()?).await,
+        Command::Receiver(command) => quorum::receiver::run(command, &context()?).await,
         Command::Alert(command) => quorum::alert::run(command, &context()?).await,
         Command::Audit(command) => tenants::audit::run(command, &context()?).await,
         Command::Invoice(command) => tenants::invoice::run(command, &context()?).await,

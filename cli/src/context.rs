@@ -89,6 +89,10 @@ impl Context {
         })
     }
 
+    pub fn patient(&self) -> Self {
+        Self { client: self.client.clone().patient(), ..self.clone() }
+    }
+
     /// Returns the same context for another tenant; empty means all tenants for an operator's lists.
     pub fn for_tenant(&self, tenant: &str) -> Self {
         Self { tenant: tenant.into(), ..self.clone() }

@@ -56,6 +56,7 @@ mod session;
 mod submit;
 mod target_groups;
 mod tasks;
+mod upkeep;
 mod visit;
 mod vms;
 mod volumes;
@@ -254,6 +255,8 @@ fn page<'a>(visit: &'a Visit<'a>, parts: &[&'a str]) -> BoxFuture<'a, Result<Pag
         ["nodes", node] => hosts::show(visit, node).boxed(),
         ["device-classes"] => device_classes::list(visit).boxed(),
         ["device-classes", class] => device_classes::show(visit, class).boxed(),
+        ["notifications"] => upkeep::notifications(visit).boxed(),
+        ["node-runs"] => upkeep::runs(visit).boxed(),
         ["storage-pools"] => pools::list(visit).boxed(),
         ["storage-pools", pool] => pools::show(visit, pool).boxed(),
         ["tenants"] => people::tenants(visit).boxed(),

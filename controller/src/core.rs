@@ -22,11 +22,15 @@ use tonic::metadata::{Ascii, MetadataValue};
 pub(crate) mod authority;
 pub(crate) mod caller;
 mod change;
+pub(crate) mod cloud_keys;
 #[cfg(test)]
 pub(crate) mod delayed;
+pub(crate) mod deliver;
+pub(crate) mod downtime;
 mod durations;
 pub(crate) mod former;
 pub(crate) mod history;
+pub(crate) mod https;
 pub(crate) mod imports;
 pub(crate) mod origin;
 pub(crate) mod probe;

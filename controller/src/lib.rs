@@ -21,6 +21,7 @@ mod run;
 mod service;
 mod setup;
 mod threads;
+mod unattended;
 
 pub use config::Timing;
 pub use run::{RunArgs, run};

@@ -88,7 +88,7 @@ async fn health(core: &Core, all: &mut Gauges) {
     let (of_cloud, controllers) = of_cloud(core).await;
     of_cloud.into_iter().for_each(&mut count);
     controllers.iter().for_each(|health| *things.entry((CONTROLLER, health.grade)).or_default() += 1);
-    let note = |noun, health: model::health::Health| {
+    let note = |noun, model::health::Seen { health, .. }| {
         *things.entry((noun, health.grade)).or_default() += 1;
         health.alerts.into_iter().for_each(&mut count);
     };

@@ -137,6 +137,8 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     if !config.trial {
         tokio::spawn(plan_loop::lead(core.clone()));
         autoscaler::start(&core, &args.data.join("api.sock"))?;
+        crate::unattended::start(&core);
+        tokio::spawn(crate::core::cloud_keys::follow(core.clone()));
         tokio::spawn(probe::look(core.clone()));
         tokio::spawn(former::watch(core.clone()));
     }
@@ -155,7 +157,7 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     match &fenced {
         // The directory may be wanted once the other process has ended.
         Some(copy @ Fenced::Copy { .. }) => {
-            tracing::error!(why = %copy, "alert: this controller runs twice, and stops here")
+            tracing::error!(why = %copy, kind = "controller-unreachable", "alert: this controller runs twice, and stops here")
         }
         Some(fenced) => remember_fence(&args.data, &fenced.to_string())?,
         None => tracing::info!("stopping: leadership is handed over first"),
@@ -225,7 +227,7 @@ fn must_not_be_fenced(data: &Path) -> Result<()> {
 
 /// Records the fence before the controller stops, so that the next start refuses at once.
 fn remember_fence(data: &Path, why: &str) -> Result<()> {
-    tracing::error!(why, "alert: this controller is fenced and stops for good");
+    tracing::error!(why, kind = "controller-unreachable", "alert: this controller is fenced and stops for good");
     let mut file = std::fs::File::create(data.join(FENCED))?;
     file.write_all(format!("{why}\n").as_bytes())?;
     file.sync_all()?;

@@ -91,6 +91,9 @@ pub struct RunArgs {
     /// Run everything but the fault; the verdict is always unknown
     #[arg(long)]
     rehearsal: bool,
+    /// Node that a live agent-hang or node-power hits
+    #[arg(long, requires = "live")]
+    node: Option<String>,
 }
 
 /// Options that `drill run` and `drill schedule` share.
@@ -98,7 +101,7 @@ pub struct RunArgs {
 pub struct How {
     #[command(flatten)]
     placement: Placement,
-    /// Use the cloud in the client's configuration instead of the 'trefoil up' cloud; the tenant's parameter 'drill' must allow it
+    /// Use the cloud in the client's configuration instead of the 'trefoil up' cloud; the node or the tenant must allow it
     #[arg(long)]
     live: bool,
     /// Number of runs, one after the other
@@ -163,6 +166,18 @@ pub async fn drill(command: DrillCommand, global: &Global, format: Format) -> Re
         DrillCommand::Schedule(args) => return schedule::schedule(args, global, format).await,
         DrillCommand::Run(args) => args,
     };
+    if args.how.live && args.kind.is_run_by_cloud() {
+        if args.report.is_some() || args.keep.is_some() || args.rehearsal || args.how.times > 1 {
+            return Err(check::refused(
+                "the cloud runs this drill, and keeps its report: it takes only --node and --hold",
+            )
+            .into());
+        }
+        let (kind, nodes, hold_millis) =
+            (args.kind.name(), args.node.into_iter().collect(), args.how.hold.as_millis().try_into()?);
+        let body = api::proto::StartNodeRunRequest { kind, nodes, hold_millis, ..Default::default() };
+        return Ok(cli::commands::quorum::node::runs::drill(body, global, format).await?);
+    }
     let played = run::all(&args, global).await;
     if let (Err(error), Some(folder)) = (&played, &args.keep) {
         kept::keep_refusal(folder, args.kind, now_millis(), &format!("{error:#}"))?;

@@ -63,9 +63,10 @@ impl Actor {
 impl Command {
     pub fn right(&self) -> Right {
         use {
-            BalancerCommand as B, CloudCommand as C, FlavorCommand as L, FloatingIpCommand as F, HostCommand as H,
-            ImageCommand as I, NetworkCommand as W, NodeCommand as N, ParameterCommand as P, ScalingGroupCommand as A,
-            SecurityGroupCommand as S, TenantCommand as T, UserCommand as U, VmCommand as V, VolumeCommand as O,
+            crate::AlertCommand as E, crate::UpkeepCommand as K, BalancerCommand as B, CloudCommand as C,
+            FlavorCommand as L, FloatingIpCommand as F, HostCommand as H, ImageCommand as I, NetworkCommand as W,
+            NodeCommand as N, ParameterCommand as P, ScalingGroupCommand as A, SecurityGroupCommand as S,
+            TenantCommand as T, UserCommand as U, VmCommand as V, VolumeCommand as O,
         };
         match self {
             Self::Vm(command) => match command {
@@ -200,6 +201,27 @@ impl Command {
             Self::StoragePool(_) | Self::DeviceClass(_) => Right::Operator,
             Self::TargetGroup(TargetGroupCommand::Release { .. })
             | Self::ScalingGroup(A::Tend { .. } | A::Resize { .. } | A::Replace { .. }) => Right::Controller,
+            Self::Alert(command) => match command {
+                E::CreateReceiver { key, .. } | E::ConfirmReceiver { key, .. } | E::DeleteReceiver { key } => {
+                    if key.0 == crate::OPERATORS { Right::Operator } else { Right::Admin }
+                }
+                E::Silence { .. } | E::EndSilence { .. } => Right::Operator,
+                E::Tell { .. } | E::NoteDelivery { .. } | E::Announce { .. } | E::AddCloudKey { .. } => {
+                    Right::Controller
+                }
+            },
+            Self::Upkeep(command) => match command {
+                K::GoDown { .. }
+                | K::StartRun { .. }
+                | K::CancelRun { .. }
+                | K::SetRebalance { .. }
+                | K::Pin { .. } => Right::Operator,
+                K::StayUp { .. }
+                | K::AdvanceRun { .. }
+                | K::LocateController { .. }
+                | K::NoteCeph { .. }
+                | K::MoveByLoad { .. } => Right::Controller,
+            },
             Self::Labelled(labelled) => labelled.command.right().max(Right::Member),
             Self::Label(_)
             | Self::KeyPair(_)

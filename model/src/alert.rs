@@ -1,10 +1,37 @@
 //! Alerts: conditions that need a person. They are derived from the state, so each ends when its cause does. The alerts about a
 //! single thing come from its [`crate::health`].
 
-use crate::{AutoRecovery, State};
+use crate::{AutoRecovery, OPERATORS, State, TenantId};
+
+mod message;
+mod tracker;
+
+pub use tracker::{Open, Tracker};
+
+/// Two nightly backups in a row are missing after this time.
+const BACKUP_OVERDUE_MILLIS: u64 = 50 * 3_600_000;
+
+/// The kinds of alerts and events that mean an outage or lost data. All others are warnings.
+pub const CRITICAL: [&str; 15] = [
+    "no-quorum",
+    "states-differ",
+    "quorum-went-back",
+    "second-quorum",
+    "recovery-paused",
+    "node-lost",
+    "storage-pool-unreachable",
+    "volume-failed",
+    "vm-lost",
+    "vm-interrupted",
+    "lb-down",
+    "gateway-down",
+    "run-failed",
+    "vm-lost-writes",
+    "state-broken",
+];
 
 /// Every kind of alert.
-pub const KINDS: [&str; 49] = [
+pub const KINDS: [&str; 54] = [
     "no-quorum",
     "controller-unreachable",
     "states-differ",
@@ -38,6 +65,7 @@ pub const KINDS: [&str; 49] = [
     "same-host-uuid",
     "storage-pool-unreachable",
     "storage-pool-filling",
+    "storage-pool-degraded",
     "volume-failed",
     "volume-unavailable",
     "volume-stuck",
@@ -46,6 +74,7 @@ pub const KINDS: [&str; 49] = [
     "vm-interrupted",
     "vm-waiting",
     "backup-failed",
+    "backup-overdue",
     "lb-down",
     "lb-degraded",
     "lb-cannot-grow",
@@ -54,6 +83,9 @@ pub const KINDS: [&str; 49] = [
     "image-copies-missing",
     "backup-unavailable",
     "backup-copies-missing",
+    "run-failed",
+    "quorum-backup-overdue",
+    "receiver-failing",
 ];
 
 /// A condition that needs a person.
@@ -90,5 +122,32 @@ pub fn of_cloud(state: &State) -> Vec<Alert> {
         let what = "The quorum was rebuilt, and waits for hosts or has found unknown machines.";
         alerts.push(Alert::new("rebuilding", what, "'trefoil recovery status' lists them."));
     }
+    if let Some(at) = state.cluster().backed_up_at.filter(|at| state.now().millis_since(*at) > BACKUP_OVERDUE_MILLIS) {
+        let what = format!("The last quorum backup is of {}.", crate::moment::moment_text(at.0));
+        alerts.push(Alert::new(
+            "quorum-backup-overdue",
+            what,
+            "Check the unit trefoil-backup, or run 'trefoil quorum backup'.",
+        ));
+    }
+    for (number, run) in state.node_runs().iter().filter(|(_, run)| !run.failure.is_empty() && !run.is_dismissed) {
+        let what = format!("Run {number} ({}) has stopped: {}", run.order.kind.word(), run.failure);
+        let remedy = format!("Mend that and run it again, or dismiss it with 'trefoil node runs {number} --cancel'.");
+        alerts.push(Alert { id: number.to_string(), ..Alert::new("run-failed", what, remedy) });
+    }
+    alerts.extend(of_receivers(state, OPERATORS));
     alerts
+}
+
+/// Returns the alerts about an audience's own receivers.
+pub fn of_receivers(state: &State, audience: TenantId) -> Vec<Alert> {
+    let failing = state.receivers_of(audience).filter(|(_, it)| !it.failure.is_empty());
+    let alert = |(name, it): (&String, &crate::Receiver)| {
+        let what = format!("Receiver {name} cannot be reached: {}", it.failure);
+        Alert {
+            id: name.clone(),
+            ..Alert::new("receiver-failing", what, format!("'trefoil receiver test {name}' tries it now."))
+        }
+    };
+    failing.map(alert).collect()
 }

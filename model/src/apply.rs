@@ -106,6 +106,8 @@ impl State {
             Command::Label(command) => self.apply_label(m, command),
             Command::Labelled(labelled) => self.apply_labelled(m, labelled),
             Command::DeviceClass(command) => self.apply_device_class(m, command),
+            Command::Alert(command) => self.apply_alert(m, command),
+            Command::Upkeep(command) => self.apply_upkeep(m, command),
             Command::KeyPair(command) => self.apply_key_pair(m, command),
             Command::Subnet(command) => self.apply_subnet(m, command),
             Command::RouteTable(command) => self.apply_route_table(m, command),
@@ -160,7 +162,7 @@ impl State {
             C::Defer { vm, reason } => self.defer_vm(*vm, reason),
             C::Retry { vm } => self.retry_vm(m, *vm),
             C::Expire { vm } => self.expire_vm(m, *vm),
-            C::Recover { vm, epoch } => self.recover_vm(m, *vm, *epoch),
+            C::Recover { vm, epoch } => self.recover_vm(m, *vm, *epoch).inspect(|_| self.announce_loss(m, *vm)),
             C::BackUpDue { vm } => self.back_up_due_vm(m, *vm),
             C::SetCdrom { vm, drive, image } => self.set_cdrom(m, *vm, *drive, *image),
             C::SetBootOrder { vm, order } => self.set_boot_order(m, *vm, order),
@@ -289,6 +291,9 @@ impl State {
             C::Cordon { node, cordoned } => self.cordon_node(*node, *cordoned),
             C::Label { node, labels } => self.label_node(*node, labels),
             C::Drain { node } => self.drain_node(*node),
+            C::Maintain { node, maintenance: false } => {
+                self.maintain_node(*node, false).inspect(|_| self.stay_up(*node))
+            }
             C::Maintain { node, maintenance } => self.maintain_node(*node, *maintenance),
             C::Remove { node, force } => self.forget_node(m, *node, *force),
             C::Join { token, name } => self.join_node(m, token, name),
@@ -315,6 +320,10 @@ impl State {
             C::IssueJoinToken { token, role, valid_millis } => self.issue_join_token(m, *token, *role, *valid_millis),
             C::PauseRecovery { paused } => self.pause_recovery(*paused),
             C::RaiseLevel { level } => self.raise_level(*level),
+            C::Note { operation: crate::Operation::BackUpQuorum } => {
+                self.cluster_mut(|cluster| cluster.backed_up_at = Some(m.now));
+                Ok(Reply::Done)
+            }
             C::Note { .. } => Ok(Reply::Done),
             C::EndRebuilding => self.end_rebuilding(),
             C::Found { cluster, controller, address, operator, token } => {

@@ -15,6 +15,7 @@ use crate::{Actor, Applied, Entry, RequestId, Right, State, TenantId, Timestamp,
 mod automation;
 mod facts;
 mod subject;
+mod upkeep;
 
 use subject::Subject;
 

@@ -119,6 +119,8 @@ pub enum Command {
     LaunchTemplate(crate::LaunchTemplateCommand),
     ScalingGroup(crate::ScalingGroupCommand),
     DeviceClass(crate::DeviceClassCommand),
+    Alert(crate::AlertCommand),
+    Upkeep(crate::UpkeepCommand),
 }
 
 impl Command {
@@ -127,6 +129,7 @@ impl Command {
         match self {
             _ if self.is_of_basis_level() => level::BASIS,
             Self::DeviceClass(_) => level::DEVICES,
+            Self::Alert(_) | Self::Upkeep(_) => level::UNATTENDED,
             _ if self.is_of_everyday_level() => level::EVERYDAY,
             _ if self.is_of_automation_level() => level::AUTOMATION,
             Self::Label(_)
@@ -266,6 +269,11 @@ impl Command {
             // `apply` gives it a valid name.
             _ if self.new_name() == Some("") => self.clone().named("unnamed".into()).check(),
             Self::DeviceClass(command) => check::label("name", command.name()),
+            Self::Alert(crate::AlertCommand::CreateReceiver { key, receiver, .. }) => {
+                check::label("name", &key.1)?;
+                check::between("destination", receiver.sealed.len() as u64, 0, crate::Receiver::MOST_BYTES)
+            }
+            Self::Alert(_) | Self::Upkeep(_) => Ok(()),
             Self::Label(command) => command.check(),
             Self::Labelled(labelled) => labelled.check().and_then(|()| labelled.command.check()),
             Self::Image(ImageCommand::Create { name, .. }) => check::dotted("name", name),
@@ -378,7 +386,7 @@ pub enum Reply {
     Node(NodeId),
     Controller(ControllerId),
     Incarnation(u64),
-    /// The parameter's new version.
+    /// The log index that stands for a parameter's new version, a silence or a run.
     Version(u64),
     /// The log index at which a new token was issued. It is part of the token.
     Token(u64),

@@ -24,6 +24,7 @@ pub mod calendar;
 pub mod command;
 pub mod cpu;
 pub mod director;
+pub mod downtime;
 pub mod format;
 pub mod health;
 pub mod history;

@@ -34,12 +34,14 @@ pub use migration::{Migration, MigrationStage, MoveFailure};
 pub use nat_gateway::*;
 pub use needs::{Boots, Firmware, ImageNeeds, NeedsChange};
 pub use nic::*;
+pub use node_run::*;
 pub use pending_image::{PendingImage, PendingStage};
 pub use pool::{
     Base, BaseId, ClientAddress, Fence, Fill, PoolAccess, StoragePool, StoragePoolId, image_name, variables_name,
 };
 pub use provider::{Attachment, KernelFeature, Wiring};
 pub use quorum::{Held, INDICES_PER_SECOND, Quorum, Rebuilding};
+pub use receiver::*;
 pub use rehearsal::{Rehearsal, Rehearsed, Verdict};
 pub use route_table::*;
 pub use run_end::{AbruptEnd, EndKind, RunEnd};
@@ -82,10 +84,12 @@ mod migration;
 mod nat_gateway;
 mod needs;
 mod nic;
+mod node_run;
 mod pending_image;
 mod pool;
 mod provider;
 mod quorum;
+mod receiver;
 mod rehearsal;
 mod route_table;
 mod run_end;
@@ -144,6 +148,9 @@ pub struct Cluster {
     pub default_image: Option<ImageId>,
     /// The region that AWS clients see; empty: the usual one.
     pub aws_region: String,
+    pub rebalance: Rebalance,
+    /// When a quorum backup was last begun.
+    pub backed_up_at: Option<Timestamp>,
 }
 
 /// A current or former member of the quorum.

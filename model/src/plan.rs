@@ -19,6 +19,7 @@ mod explain;
 mod gateways;
 mod invoice;
 mod jobs;
+pub mod load;
 pub mod moves;
 mod ranking;
 mod rehearsal;
@@ -85,9 +86,10 @@ pub fn tend(state: &State, now: Timestamp) -> Vec<Command> {
     due.take(TENDED).map(|row| Command::ScalingGroup(crate::ScalingGroupCommand::Tend { group: row.id })).collect()
 }
 
-/// Plans the copies that follow from the loss and the return of hosts. Looks at every image of a host that has been lost for long.
+/// Plans the copies that follow from the loss and the return of hosts, and moves by load. Looks at every image of a host that has
+/// been lost for long.
 pub fn mend(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command> {
-    [copies::repair(state, telemetry, now), copies::trim(state)].concat()
+    [copies::repair(state, telemetry, now), copies::trim(state), load::due(state, telemetry, now)].concat()
 }
 
 /// Plans all other work: storage jobs, placements, moves, rehearsals and replicas. Looks only at pending items.

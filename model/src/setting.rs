@@ -71,6 +71,10 @@ pub const DISK_IOPS: &str = "disk-iops";
 pub const DISK_BANDWIDTH: &str = "disk-bandwidth-mib";
 pub const NODE_MEMORY_RESERVE: &str = "node-memory-reserve-mib";
 pub const DEDICATED_NETWORK_NODES: &str = "dedicated-network-nodes";
+pub const ALERT_WAIT: &str = "alert-wait-millis";
+pub const ALERT_RESOLVE: &str = "alert-resolve-millis";
+pub const REBALANCE: &str = "rebalance";
+pub const REBALANCE_AFTER: &str = "rebalance-after-millis";
 pub const FAILED_DESTINATION: &str = "failed-destination-millis";
 pub const AUTOSCALE: &str = "autoscale";
 pub const AUTOSCALE_WINDOW: &str = "autoscale-window-millis";
@@ -272,6 +276,21 @@ pub const SETTINGS: &[Setting] = &[
         "1: a node that runs a director or is a network's gateway gets no ordinary machines",
     ),
     setting(
+        ALERT_WAIT,
+        2 * MINUTE,
+        1000,
+        60 * MINUTE,
+        "how long a warning must last before it is sent; a critical alert waits 5 s at most",
+    ),
+    setting(ALERT_RESOLVE, MINUTE, 1000, 60 * MINUTE, "how long an alert must be gone before it is sent as resolved"),
+    setting(
+        REBALANCE_AFTER,
+        5 * MINUTE,
+        10_000,
+        60 * MINUTE,
+        "how long a node must be crowded before load moves a machine, and the pause after a move",
+    ),
+    setting(
         FAILED_DESTINATION,
         60 * MINUTE,
         0,
@@ -354,6 +373,7 @@ pub fn level(name: &str) -> u32 {
         BILL_DISK => level::BILLING,
         BILL_VOLUME_SNAPSHOT | TENANT_VOLUMES => level::VOLUMES,
         FREE_SIZES | BILL_VCPU | BILL_MEMORY | IMPORT_PRIVATE_URLS => level::EVERYDAY,
+        ALERT_WAIT | ALERT_RESOLVE | REBALANCE_AFTER => level::UNATTENDED,
         COPY_REPAIR => level::BASIS,
         CONNECTION_LIMIT => level::APPLIED,
         _ => 1,

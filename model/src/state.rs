@@ -28,6 +28,7 @@ mod held_addresses;
 mod images;
 mod index;
 mod labels;
+mod outbox;
 mod owned;
 mod queue;
 mod replies;
@@ -117,6 +118,19 @@ tables! {
     53 device_classes: String, crate::DeviceClass => device_classes watched as DeviceClass: everybody;
     /// By their host, and the address of their first function.
     54 device_units: (NodeId, String), crate::DeviceUnit => device_units;
+    55 receivers: crate::ReceiverKey, crate::Receiver => receivers;
+    /// By their receiver, and the log index that made them.
+    56 messages: (crate::ReceiverKey, u64), crate::Message => messages;
+    /// The open alerts that each audience knows of, and the events that it has yet to hear.
+    57 told: (TenantId, String), crate::Notice;
+    58 events: (TenantId, String), crate::Notice;
+    59 silences: u64, crate::Silence => silences;
+    60 cloud_keys: String, crate::CloudKey => cloud_keys;
+    61 node_runs: u64, crate::NodeRun => node_runs watched as NodeRun: operators;
+    62 downtimes: NodeId, crate::Downtime;
+    63 controller_nodes: ControllerId, NodeId;
+    /// The last move by load from or to each host.
+    64 load_moves: NodeId, (Timestamp, VmId);
 }
 
 /// Read access to the state.
@@ -324,6 +338,7 @@ impl State {
     pub(crate) fn remove_tenant(&mut self, id: TenantId) {
         if let Some(row) = self.tenants.remove(&id, &mut self.hash) {
             self.drop_pending_images_of(id);
+            self.remove_receivers_of(id);
             self.index.tenant_by_name.remove(&row.name);
             self.former_tenants.put(id, row.name);
         }
@@ -347,6 +362,8 @@ impl State {
     }
     pub(crate) fn remove_node(&mut self, id: NodeId) {
         self.put_survey(id, None);
+        self.end_downtime(id);
+        self.load_moves.remove(&id, &mut self.hash);
         self.remove_units(|node, _| node == id);
         self.release_addresses(id, u64::MAX);
         if let Some(row) = self.nodes.remove(&id, &mut self.hash) {
@@ -354,6 +371,13 @@ impl State {
             self.index.lost_nodes.remove(&id);
             self.index.set_underlay(id, None);
         }
+    }
+    pub(crate) fn remove_run(&mut self, number: u64) {
+        self.node_runs.remove(&number, &mut self.hash);
+    }
+
+    pub(crate) fn end_downtime(&mut self, node: NodeId) {
+        self.downtimes.remove(&node, &mut self.hash);
     }
     pub(crate) fn put_network(&mut self, row: Network) {
         self.index.add_network(&row);

@@ -17,6 +17,7 @@ pub use sample::{CardUse, Metric, SAMPLE_MILLIS, Sample, Subject, Unit, Values};
 pub use saturation::{SATURATED_NANOS, Saturation};
 
 mod bottleneck;
+pub(crate) mod demand;
 mod drift;
 mod sample;
 mod saturation;
@@ -217,6 +218,7 @@ pub struct Heard {
     pub uplink_since: u64,
     pub vms: BTreeMap<VmId, VmStatus>,
     pub saturation: Saturation,
+    pub demands: demand::Demands,
 }
 
 /// A host's status as its heartbeats carry it.

@@ -38,6 +38,7 @@ mod scaling_groups;
 mod security;
 mod target_groups;
 mod tokens;
+mod unattended;
 mod vnis;
 mod volumes;
 

@@ -97,6 +97,7 @@ pub struct AgentConfig {
     pub bucket: Option<S3>,
     /// Shell command that reboots this host. `None`: remote reboots are refused.
     pub reboot: Option<String>,
+    pub allows_drills: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -275,7 +276,7 @@ pub async fn run_in(
         view: view.clone(),
         leases: leases.clone(),
         arrivals: config.hypervisor.arrivals(&config.data, &member.cluster),
-        shutdown: Shutdown::new(outbox.clone(), config.reboot),
+        shutdown: Shutdown { allows_drills: config.allows_drills, ..Shutdown::new(outbox.clone(), config.reboot) },
     });
     let heard = Heard {
         assignment: watch::Sender::new(None),

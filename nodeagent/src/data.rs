@@ -16,12 +16,13 @@ use api::{
     error::ApiError,
     probe,
     proto::{
-        Chunk, ConsoleLogReply, DescribeArrivalReply, DescribeArrivalRequest, DescribeGuestRequest, Done,
-        GetImageBytesRequest, Guest, GuestConsoleLogRequest, IdentifyReply, IdentifyRequest, JoinPipelineReply,
-        JoinPipelineRequest, ListPoolImagesReply, ListPoolImagesRequest, ListQuarantineReply, ListQuarantineRequest,
-        ProbeReply, ProbeRequest, PutImageRequest, QuarantineRef, ReadBackupReply, ReadBackupRequest, ReadConsoleReply,
-        ReadConsoleRequest, RebootHostRequest, RelayRequest, SaveReply, SendDiskRequest, SetGuestPasswordRequest,
-        UploadKey, UploadOffset, WriteConsoleRequest, node_data_server::NodeData, put_image_request::Part,
+        AskCephReply, AskCephRequest, Chunk, ConsoleLogReply, DescribeArrivalReply, DescribeArrivalRequest,
+        DescribeGuestRequest, Done, GetImageBytesRequest, Guest, GuestConsoleLogRequest, IdentifyReply,
+        IdentifyRequest, JoinPipelineReply, JoinPipelineRequest, ListPoolImagesReply, ListPoolImagesRequest,
+        ListQuarantineReply, ListQuarantineRequest, ProbeReply, ProbeRequest, PutImageRequest, QuarantineRef,
+        ReadBackupReply, ReadBackupRequest, ReadConsoleReply, ReadConsoleRequest, RebootHostRequest, RelayRequest,
+        RunStepReply, RunStepRequest, SaveReply, SendDiskRequest, SetGuestPasswordRequest, UploadKey, UploadOffset,
+        WriteConsoleRequest, node_data_server::NodeData, put_image_request::Part,
     },
     share::{Slot, Slots},
     transfer_budget::{Outflow, TransferBudget, outflow},
@@ -47,6 +48,7 @@ use salvage::Salvage;
 mod access;
 mod backup_files;
 pub(crate) mod pool_images;
+mod run_step;
 mod salvage;
 mod screen;
 
@@ -343,6 +345,16 @@ impl NodeData for DataService {
 
     async fn send_disk(&self, request: Request<Streaming<SendDiskRequest>>) -> Result<Response<Done>, Status> {
         relay::disk::receive(&self.host, request).await.map(Response::new)
+    }
+
+    async fn take_run_step(&self, request: Request<RunStepRequest>) -> Result<Response<RunStepReply>, Status> {
+        self.host.trust.controller(&request)?;
+        Ok(Response::new(run_step::take(self.host.clone(), request.into_inner()).await?))
+    }
+
+    async fn ask_ceph(&self, request: Request<AskCephRequest>) -> Result<Response<AskCephReply>, Status> {
+        self.host.trust.controller(&request)?;
+        Ok(Response::new(self.pool_images.ask(request.into_inner()).await?))
     }
 
     async fn reboot_host(&self, request: Request<RebootHostRequest>) -> Result<Response<Done>, Status> {

@@ -60,6 +60,8 @@ pub struct Shutdown {
     pub(crate) outbox: Arc<Outbox>,
     /// Shell command that reboots the host; `None` where there is none.
     pub(crate) reboot: Option<String>,
+    /// Whether the quorum may stage faults on this host.
+    pub(crate) allows_drills: bool,
     pub(crate) begun: AtomicBool,
     /// Reason why the host was not rebooted after all.
     pub(crate) failure: watch::Sender<Option<String>>,

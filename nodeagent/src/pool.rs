@@ -205,6 +205,10 @@ pub trait Pool: Send + Sync {
     /// Writes a snapshot to the qcow2 file `to`, which is removed after an error. With `since` the file is an increment
     /// (ADR 0032), unless that snapshot is gone or has another size.
     fn export(&self, snapshot: Snapshot, since: Option<Since>, to: &Path, job: &Job) -> Result<Exported>;
+    /// Asks for Ceph's health, and whether the daemons of `host` may stop; first sets or unsets `noout` for them.
+    fn ask(&self, _host: &str, _noout: Option<bool>) -> Result<api::proto::AskCephReply> {
+        Ok(Default::default())
+    }
     /// Reads an image that `write_small` made, such as UEFI variables.
     fn read_small(&self, image: &str) -> Result<Option<Vec<u8>>>;
     /// Replaces a small image atomically, or makes it. Its length is whole sectors, and never shrinks. No fence refuses this

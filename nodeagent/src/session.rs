@@ -315,7 +315,7 @@ impl Session {
                                     let Some(asked) = asked.take() else { return End::Lost("an unasked certificate came".into()) };
                                     match self.trust.renew(asked, pem) {
                                         Ok(()) => return End::Lost("it goes on under a new key".into()),
-                                        Err(error) => tracing::error!(%error, "alert: this host's new certificate cannot be used"),
+                                        Err(error) => tracing::error!(%error, kind = "node-without-session", "alert: this host's new certificate cannot be used"),
                                     }
                                 }
                                 Ok(ToAgent::Receipt(receipt)) => {

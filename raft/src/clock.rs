@@ -96,6 +96,7 @@ impl CloudClock {
             let ahead_seconds = (i128::from(wall) - i128::from(carried.at)) / 1_000_000_000;
             tracing::warn!(
                 ahead_seconds,
+                kind = "controller-clock",
                 "alert: this machine's wall clock was stepped; the cloud's time follows it by one part in {FOLLOWS}"
             );
         }
@@ -136,6 +137,7 @@ pub async fn confirm_loop(core: SharedCore) {
                     let ahead_seconds = (i128::from(own) - i128::from(time)) / 1000;
                     tracing::warn!(
                         ahead_seconds,
+                        kind = "controller-clock",
                         "alert: this machine's wall clock is wrong; the other voters' time is taken"
                     );
                 }
@@ -144,6 +146,7 @@ pub async fn confirm_loop(core: SharedCore) {
             None if question >= QUIET_QUESTIONS && !voters.is_empty() && !said => {
                 tracing::warn!(
                     ?clocks,
+                    kind = "controller-clock",
                     "alert: no majority of the voters has the same time; the cloud's goes on from the log's"
                 );
                 said = true;

@@ -46,7 +46,11 @@ impl Observed {
         }
         member.durable = member.durable.max(report.durable);
         if std::mem::take(&mut member.has_lost) && !std::mem::replace(&mut member.is_reverted, true) {
-            tracing::error!(controller = id, "alert: a controller has lost log entries that it had acknowledged");
+            tracing::error!(
+                controller = id,
+                kind = "controller-went-back",
+                "alert: a controller has lost log entries that it had acknowledged"
+            );
         }
     }
 
@@ -65,7 +69,7 @@ impl Observed {
 
     /// Notes that a snapshot cannot be sent. The process goes on: the state in its memory may be the only sound copy.
     pub fn note_damage(&self, snapshot: &Snapshot, error: &StorageError) {
-        tracing::error!(%error, "alert: this controller's snapshot is damaged, and cannot be sent");
+        tracing::error!(%error, kind = "controller-damaged", "alert: this controller's snapshot is damaged, and cannot be sent");
         *self.damaged() = Some((snapshot.manifest().applied, error.to_string()));
     }
 

@@ -58,6 +58,7 @@ impl Rollback {
         }
         tracing::error!(
             proof,
+            kind = "quorum-went-back",
             "alert: the quorum has gone back to an older state, and changes nothing until it is rebuilt"
         );
         let save = || -> io::Result<()> {

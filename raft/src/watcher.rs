@@ -78,7 +78,7 @@ pub async fn compare_loop(core: SharedCore) {
         if core.leadership().leading {
             for member in status.members {
                 if !member.reachable && silent.insert(member.id) {
-                    tracing::warn!(controller = %member.id, address = member.address, "alert: a controller does not answer");
+                    tracing::warn!(controller = %member.id, address = member.address, kind = "controller-unreachable", "alert: a controller does not answer");
                 } else if member.reachable && silent.remove(&member.id) {
                     tracing::info!(controller = %member.id, "a controller answers again");
                 }

@@ -24,6 +24,7 @@ pub mod hosts;
 pub mod networks;
 pub mod placement;
 pub mod trust;
+pub mod unattended;
 pub mod volumes;
 
 /// Parts that can be asked for by name.
@@ -51,6 +52,8 @@ pub enum Part {
     Everyday,
     /// The EC2-compatible endpoint under stock AWS clients, and its networks under real guests.
     Aws,
+    /// Notifications, rolling updates, drills on an installed cloud, and moves by load
+    Unattended,
 }
 
 impl Part {
@@ -58,7 +61,9 @@ impl Part {
     pub fn pieces(self) -> Vec<String> {
         let part = format!("accept\tPART={}", format!("{self:?}").to_lowercase());
         match self {
-            Self::Hosts | Self::Kvm => self.lines().iter().map(|line| format!("{part}\tONLY={}", line.what)).collect(),
+            Self::Hosts | Self::Kvm | Self::Unattended => {
+                self.lines().iter().map(|line| format!("{part}\tONLY={}", line.what)).collect()
+            }
             _ => vec![part],
         }
     }
@@ -76,6 +81,7 @@ impl Part {
             Self::Volumes => volumes::lines(),
             Self::Everyday => everyday::lines(),
             Self::Aws => aws::lines(),
+            Self::Unattended => unattended::lines(),
         }
     }
 }

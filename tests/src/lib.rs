@@ -9,3 +9,4 @@ pub mod browser;
 pub mod demo;
 pub mod machines;
 pub mod manual;
+pub mod receivers;

@@ -36,7 +36,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
 ];
 
 /// The modules of three crates, lowest first. Each may import only those before it, so no two form a cycle.
-const CONTROLLER: &[&str] = &["config threads core setup auth hosts leader listen service metrics http console run"];
+const CONTROLLER: &[&str] =
+    &["config threads core setup auth hosts leader listen service unattended metrics http console run"];
 const AWS: &[&str] = &[
     "clock shape kinds error params signature",
     "call ids action",
@@ -383,6 +384,22 @@ fn none_of(what: &str, wrong: impl Fn(&Path, &str) -> bool) {
 
 fn all_sources() -> Vec<(PathBuf, String)> {
     MAY_IMPORT.iter().flat_map(|(name, _)| sources(&root().join(name))).collect()
+}
+
+#[test]
+fn each_log_line_that_calls_for_a_person_names_an_alert_and_prometheus_knows_the_critical_ones() {
+    use model::alert::{CRITICAL, KINDS};
+    for (file, text) in
+        ["controller", "nodeagent", "raft", "storage"].iter().flat_map(|it| sources(&root().join(it).join("src")))
+    {
+        for (at, _) in text.match_indices("\"alert: ") {
+            let kind = text[..at].trim_end().strip_suffix("\",").and_then(|it| it.rsplit_once("kind = \""));
+            assert!(kind.is_some_and(|(_, kind)| KINDS.contains(&kind)), "{}: {:.60}", file.display(), &text[at..]);
+        }
+    }
+    let critical: Vec<_> = CRITICAL.into_iter().filter(|kind| KINDS.contains(kind)).collect();
+    let rules = std::fs::read_to_string(root().join("packaging/prometheus/trefoil.rules.yml")).unwrap();
+    assert_eq!(rules.matches(&format!("~\"{}\"", critical.join("|"))).count(), 2);
 }
 
 /// Returns every Rust file under `folder`, with its text.

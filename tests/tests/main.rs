@@ -51,6 +51,7 @@ mod stats;
 mod storage_libvirt;
 mod transfers;
 mod trust;
+mod unattended;
 mod volumes;
 mod watch;
 

@@ -31,7 +31,8 @@ pub(super) struct Attempts<'c> {
 
 impl<'c> Attempts<'c> {
     pub(super) fn new(client: &'c Client, id: Option<RequestId>) -> Self {
-        let retry = Retry::new(client.endpoints(), client.deadline, id.map_or(Asked::Read, Asked::Change));
+        let mut retry = Retry::new(client.endpoints(), client.deadline, id.map_or(Asked::Read, Asked::Change));
+        retry.patience = client.attempt;
         let (first, limit) = (start(client, id).load(Ordering::Relaxed), retry.limit());
         Self { client, id, first, retry, limit, timer: Box::pin(sleep(limit)) }
     }

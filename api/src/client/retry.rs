@@ -19,6 +19,7 @@ pub(super) struct Retry {
     asked: Asked,
     attempt: usize,
     give_up: Instant,
+    pub patience: Duration,
     backoff: Duration,
     /// Once an attempt has an unknown outcome, a later "not done" does not prove that the request was not carried out.
     perhaps_done: bool,
@@ -29,7 +30,16 @@ pub(super) struct Retry {
 impl Retry {
     pub(super) fn new(endpoints: usize, deadline: Duration, asked: Asked) -> Self {
         let give_up = Instant::now() + deadline;
-        Self { endpoints, asked, attempt: 0, give_up, backoff: FIRST_BACKOFF, perhaps_done: false, said: None }
+        Self {
+            patience: ATTEMPT_TIMEOUT,
+            endpoints,
+            asked,
+            attempt: 0,
+            give_up,
+            backoff: FIRST_BACKOFF,
+            perhaps_done: false,
+            said: None,
+        }
     }
 
     /// Returns the number of the current attempt, from 0.
@@ -39,7 +49,7 @@ impl Retry {
 
     /// Returns the timeout of an attempt that begins now.
     pub(super) fn limit(&self) -> Duration {
-        self.give_up.saturating_duration_since(Instant::now()).min(ATTEMPT_TIMEOUT)
+        self.give_up.saturating_duration_since(Instant::now()).min(self.patience)
     }
 
     /// Waits until the next attempt is due, or returns the request's final error.

@@ -31,6 +31,7 @@ const RECOVERY_PREFIX: &str = "trefoil-recovery-";
 const PKCS8_ED25519: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 /// Prefix of the common name of an authority's certificate. The authority's number follows it.
 const AUTHORITY: &str = "trefoil authority ";
+const SSH_TYPE: &str = "ssh-ed25519";
 
 /// Number of an authority. A higher one replaces all lower ones of its cloud.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -133,6 +134,36 @@ impl RecoveryKey {
         params.use_authority_key_identifier_extension = true;
         let cert_pem = params.signed_by(&key, &Issuer::from_ca_cert_pem(ca_pem, pair)?)?.pem();
         Ok(CertificateAuthority { ca_pem: ca_pem.into(), cert_pem, key_pem: key.serialize_pem() })
+    }
+
+    /// Returns the key in the file format of OpenSSH, which age reads.
+    ///
+    /// # Errors
+    /// When its public half cannot be derived.
+    pub fn to_openssh(&self) -> Result<String, TlsError> {
+        let public = self.pair()?.public_key_raw().to_vec();
+        let mut private =
+            [vec![0; 8], ssh_strings(&[SSH_TYPE.as_bytes(), &public, &[&self.0[..], &public].concat(), b""])].concat();
+        private.extend((1..).take(private.len().next_multiple_of(8) - private.len()));
+        let (cipher, keys) = (
+            ssh_strings(&[b"none", b"none", b""]),
+            ssh_strings(&[&ssh_strings(&[SSH_TYPE.as_bytes(), &public]), &private]),
+        );
+        let text = base64::prelude::BASE64_STANDARD
+            .encode([&b"openssh-key-v1\0"[..], &cipher, &1u32.to_be_bytes(), &keys].concat());
+        let lines: Vec<_> = text.as_bytes().chunks(70).map(String::from_utf8_lossy).collect();
+        Ok(format!("-----BEGIN OPENSSH PRIVATE KEY-----\n{}\n-----END OPENSSH PRIVATE KEY-----\n", lines.join("\n")))
+    }
+
+    /// Returns the public half of the key that has made a cloud's certificate, as a line of `authorized_keys`.
+    ///
+    /// # Errors
+    /// When the certificate is malformed.
+    pub fn public_of(ca_pem: &str) -> Result<String, TlsError> {
+        let der = certificate_der(ca_pem)?;
+        let (_, ca) = x509_parser::parse_x509_certificate(&der).map_err(|_| TlsError::BadCertificate)?;
+        let key = ssh_strings(&[SSH_TYPE.as_bytes(), &ca.public_key().subject_public_key.data]);
+        Ok(format!("{SSH_TYPE} {}", base64::prelude::BASE64_STANDARD.encode(key)))
     }
 
     fn pair(&self) -> Result<KeyPair, TlsError> {
@@ -283,4 +314,9 @@ fn long_lived(common_name: &str) -> CertificateParams {
     params.not_before = date_time_ymd(2000, 1, 1);
     params.not_after = date_time_ymd(2099, 12, 31);
     params
+}
+
+/// Writes each part after its length (RFC 4251).
+fn ssh_strings(parts: &[&[u8]]) -> Vec<u8> {
+    parts.iter().flat_map(|part| [&(part.len() as u32).to_be_bytes()[..], part].concat()).collect()
 }

@@ -41,6 +41,20 @@ impl Join for Mirror {
         let cluster = format!("{name} by {authority}");
         Ok(Response::new(JoinAgentReply { cluster, beat_key: key.0.to_vec().into(), ..Default::default() }))
     }
+    async fn share_cloud_keys(
+        &self,
+        _: Request<crate::proto::CloudKeys>,
+    ) -> Result<Response<crate::proto::CloudKeys>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn try_receiver(
+        &self,
+        _: Request<crate::proto::ReceiverRef>,
+    ) -> Result<Response<crate::proto::TestReceiverReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn share_authority(&self, _: Request<Authority>) -> Result<Response<Authority>, Status> {
         Err(Status::unimplemented(""))
     }

@@ -32,6 +32,7 @@ pub mod controller;
 #[cfg(any(feature = "controller", feature = "agent"))]
 pub mod doctor;
 pub mod node;
+pub mod receiver;
 pub mod setting;
 #[cfg(all(feature = "controller", feature = "agent"))]
 pub mod setup;

@@ -6,7 +6,7 @@ use api::error::ApiError;
 
 use super::{
     Step, VendorDigest,
-    download::{Download, is_public},
+    download::Download,
     open,
     tool::{bytes_of, reopen, unreadable},
 };
@@ -90,7 +90,7 @@ impl<'a> Source<'a> {
             Some(url) if !url.starts_with("http://") && !url.starts_with("https://") => {
                 Err("must be a file, or a URL with http or https".into())
             }
-            Some(url) if self.public_only => download.only_from(url, &is_public),
+            Some(url) if self.public_only => download.only_from(url, &api::public::is_public),
             Some(url) => download.anywhere(url),
         }
     }

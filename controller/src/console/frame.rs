@@ -25,6 +25,7 @@ pub(super) const OF_TENANTS: &[(&str, &str)] = &[
     ("launch-templates", "Launch templates"),
     ("tasks", "Tasks"),
     ("activity", "Activity"),
+    ("notifications", "Notifications"),
     ("bill", "Bill"),
     ("prices", "Flavors and prices"),
     ("device-classes", "Device classes"),
@@ -36,8 +37,9 @@ pub(super) const OF_TENANTS: &[(&str, &str)] = &[
     ("parameters", "Parameters"),
     ("api", "API"),
 ];
-pub(super) const OF_OPERATORS: [(&str, &str); 7] = [
+pub(super) const OF_OPERATORS: [(&str, &str); 8] = [
     ("nodes", "Nodes"),
+    ("node-runs", "Updates and drills"),
     ("storage-pools", "Storage pools"),
     ("tenants", "Tenants"),
     ("recovery", "Recovery"),

@@ -21,6 +21,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, ApiError> {
         h2 { "Needs attention" }
         @if found.alerts.is_empty() { p.none { "Nothing needs attention." } }
         @for found in &found.alerts { (alert(visit, found)) }
+        @if visit.is_operator() && !found.has_receiver { p { "No alert reaches a person. " a href=(visit.link("/notifications")) { "Add a receiver" } "." } }
         @if found.more > 0 { p { "And " (found.more) " more." } }
         @if let Some(hosts) = &hosts { (capacity::section(visit, hosts, leader.as_deref()).await) }
         @if let Some(tenant) = visit.tenants.iter().find(|row| visit.tenant() == Some(&row.name)) { (quota(tenant)) }

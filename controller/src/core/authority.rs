@@ -151,18 +151,29 @@ impl Core {
         Ok(number)
     }
 
-    fn others(&self) -> Vec<Controller> {
+    pub fn must_be_member<T>(&self, request: &tonic::Request<T>) -> Result<(), ApiError> {
+        let holder = tls::peer(request).ok_or_else(|| "the caller showed no certificate".to_owned());
+        holder
+            .and_then(|it| self.replica.member(&it))
+            .map(drop)
+            .map_err(|why| ApiError::forbidden(format!("only members of the quorum may ask that: {why}")))
+    }
+
+    pub fn others(&self) -> Vec<Controller> {
         let own = self.replica.id();
         let other = |row: &&Controller| row.id != own && !row.removed;
         self.replica.read(|state| state.controllers().values().filter(other).cloned().collect())
     }
 
+    pub fn peer(&self, other: &Controller) -> Result<JoinClient<tonic::transport::Channel>, ApiError> {
+        let tls = tls::client_tls(&self.credentials).judged(self.replica.judge(other.id));
+        Ok(JoinClient::new(tls::connect(&other.address, &tls).map_err(|e| ApiError::internal(e.to_string()))?))
+    }
+
     /// Exchanges authorities with another controller; both keep the newer one.
     async fn share_with(&self, other: &Controller) {
         let asked = async {
-            let tls = tls::client_tls(&self.credentials).judged(self.replica.judge(other.id));
-            let channel = tls::connect(&other.address, &tls).map_err(|e| ApiError::internal(e.to_string()))?;
-            let theirs = JoinClient::new(channel).share_authority(to_wire(&self.authorities.now())).await?;
+            let theirs = self.peer(other)?.share_authority(to_wire(&self.authorities.now())).await?;
             self.adopt(&from_wire(theirs.into_inner())?)
         };
         match timeout(PATIENCE, asked).await {

@@ -23,6 +23,7 @@ const READS: [&str; 6] = ["Get", "List", "Explain", "Stream", "Suggest", "Quorum
 /// The calls that read only the present, and why. All other calls that read use only tables with a history.
 const PRESENT: &[(&[&str], &str)] = &[
     (&["GetParameter", "ListParameters", "GetTag", "ListTags"], "parameters have no history"),
+    (&["ListSilences"], "a silence ends by the clock; the audit trail has earlier ones"),
     (&["GetUpload"], "uploads have no history"),
     (&["GetVmUserData"], "user data has no history"),
     (&["ListDeletedVms"], "this is a list of past deletions already"),

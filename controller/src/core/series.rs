@@ -64,6 +64,7 @@ impl Core {
             let is_here = |vm| state.vms().get(&vm).and_then(|vm| vm.placement).is_some_and(|place| place.node == node);
             samples.retain(|sample| sample.vm.is_none_or(is_here) && sample.cards.len() <= Nic::MOST);
         });
+        self.with_telemetry(|all| all.nodes.get_mut(&node).map(|heard| heard.demands.note(all.clock, &samples)));
         self.series.note(node, samples, self.replica.now().0);
     }
 }

@@ -50,6 +50,23 @@ impl Join for Admission {
         Ok(Response::new(self.agent(request.into_inner()).await?))
     }
 
+    async fn share_cloud_keys(&self, request: Request<proto::CloudKeys>) -> Result<Response<proto::CloudKeys>, Status> {
+        self.core.must_be_member(&request)?;
+        Ok(Response::new(self.core.merge_cloud_keys(request.get_ref()).map_err(|e| ApiError::internal(e.to_string()))?))
+    }
+
+    async fn try_receiver(
+        &self,
+        request: Request<proto::ReceiverRef>,
+    ) -> Result<Response<proto::TestReceiverReply>, Status> {
+        self.core.must_be_member(&request)?;
+        self.core.linearize_if_possible().await?;
+        let answer = self.core.test_receiver(&(model::OPERATORS, request.into_inner().name)).await;
+        Ok(Response::new(proto::TestReceiverReply {
+            answers: vec![answer.map_err(|why| ApiError::new("failed", why))?],
+        }))
+    }
+
     async fn share_authority(&self, request: Request<proto::Authority>) -> Result<Response<proto::Authority>, Status> {
         let refused =
             |why: String| ApiError::forbidden(format!("only members of the quorum have its authority: {why}"));

@@ -125,7 +125,7 @@ impl NodeSession for Sessions {
             if session.may_be_away() {
                 tracing::info!(%node, incarnation, why, "the session with a node ended that may be away");
             } else {
-                tracing::warn!(%node, incarnation, why, "alert: the session with a node ended");
+                tracing::warn!(%node, incarnation, why, kind = "node-without-session", "alert: the session with a node ended");
             }
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(frames))))
@@ -238,7 +238,7 @@ impl Session {
             }
             // The backup is older than the feature level that has volumes.
             Some(_) => {
-                tracing::error!(%node, "alert: a node holds volumes that the quorum does not know; they are left as they are")
+                tracing::error!(%node, kind = "rebuilding", "alert: a node holds volumes that the quorum does not know; they are left as they are")
             }
             None => {}
         }
@@ -253,7 +253,7 @@ impl Session {
             strays.keys().filter(|vm| !leaving.contains_key(vm)).map(ToString::to_string).collect();
         if !unknown.is_empty() {
             let guests = unknown.join(", ");
-            tracing::error!(node = %self.node, guests, "alert: a node holds guests that the quorum does not know there; they are left as they are");
+            tracing::error!(node = %self.node, guests, kind = "rebuilding", "alert: a node holds guests that the quorum does not know there; they are left as they are");
         }
         *self.strays.lock().unwrap_or_else(PoisonError::into_inner) = Some(strays);
         self.core.wakeups.wake(self.node);
@@ -288,7 +288,7 @@ impl Session {
             return;
         }
         for VmReport { vm, reason, .. } in interrupted {
-            tracing::error!(node = %self.node, %vm, reason, "alert: a machine is interrupted");
+            tracing::error!(node = %self.node, %vm, reason, kind = "vm-interrupted", "alert: a machine is interrupted");
         }
     }
 
@@ -305,7 +305,7 @@ impl Session {
         });
         if !claimed.is_empty() {
             let guests = claimed.join(", ");
-            tracing::error!(node = %self.node, guests, "alert: a node says that it was given machines since the backup, which has them elsewhere");
+            tracing::error!(node = %self.node, guests, kind = "rebuilding", "alert: a node says that it was given machines since the backup, which has them elsewhere");
         }
     }
 

@@ -78,7 +78,10 @@ async fn step_aside(core: &Core, last: &mut Option<Instant>) {
         if recently || !core.with_telemetry(|telemetry| telemetry.own_clock_drifts()) {
             continue;
         }
-        tracing::error!("alert: this machine's clock drifts from those of most nodes: another controller shall lead");
+        tracing::error!(
+            kind = "clock-drifts",
+            "alert: this machine's clock drifts from those of most nodes: another controller shall lead"
+        );
         *last = Some(Instant::now());
         if let Err(error) = core.replica.hand_over().await {
             tracing::warn!(%error, "leadership was not handed over");
@@ -163,9 +166,9 @@ async fn propose(core: &Core, term: u64, command: Command) -> bool {
             return true;
         }
         if core.replica.read(|state| state.nodes().get(&node).is_some_and(Node::may_be_away)) {
-            tracing::warn!(%node, incarnation, "alert: a node is away as planned; its machines wait for it");
+            tracing::warn!(%node, incarnation, kind = "node-lost", "alert: a node is away as planned; its machines wait for it");
         } else {
-            tracing::error!(%node, incarnation, "alert: a node is lost: its lease has ended without a word from it");
+            tracing::error!(%node, incarnation, kind = "node-lost", "alert: a node is lost: its lease has ended without a word from it");
         }
     }
     match core.replica.propose_as_leader(term, command.clone()).await {
@@ -174,7 +177,7 @@ async fn propose(core: &Core, term: u64, command: Command) -> bool {
                 Ok(_) => {
                     tracing::info!(index = committed.index, ?command, "planned");
                     if let Command::Node(NodeCommand::SetState { node, state: NodeState::AgentAway, .. }) = command {
-                        tracing::warn!(%node, "alert: the agent of a node is away: its guests run on, and nothing can be asked of it");
+                        tracing::warn!(%node, kind = "agent-away", "alert: the agent of a node is away: its guests run on, and nothing can be asked of it");
                     }
                 }
                 Err(rejection) => {

@@ -12,7 +12,7 @@ use super::{
     call::Call,
     machines::{cdrom, device_class, disk, hardware, nic, vm},
     networks::{floating, network, security},
-    quorum::{node, operator},
+    quorum::{node, node_run, operator, receiver, silence},
     storage::{image, pool, snapshot, volume},
     tenants::{bill, invoice, parameter, ssh_key, user},
     view,
@@ -363,6 +363,19 @@ calls! { |it, call|
     list_invoices(ListRequest) -> ListInvoicesReply = it.invoice_list(call).await;
     get_invoice(NamedRef) -> Invoice = it.invoice_get(call).await;
     list_alerts(ListRequest) -> ListAlertsReply = it.alert_list(call).await;
+    create_receiver(CreateReceiverRequest) -> Receiver = it.receiver_create(call).await;
+    list_receivers(ListRequest) -> ListReceiversReply = it.receiver_list(call).await;
+    confirm_receiver(ConfirmReceiverRequest) -> Receiver = it.receiver_confirm(call).await;
+    test_receiver(ReceiverRef) -> TestReceiverReply = it.receiver_test(call).await;
+    delete_receiver(ReceiverRef) -> Done = it.do_change("DeleteReceiver", call, receiver::delete).await;
+    create_silence(CreateSilenceRequest) -> Silence = it.silence_create(call).await;
+    list_silences(ListRequest) -> ListSilencesReply = it.silence_list(call).await;
+    delete_silence(NamedRef) -> Done = it.do_change("DeleteSilence", call, silence::delete).await;
+    start_node_run(StartNodeRunRequest) -> NodeRun = it.run_start(call).await;
+    list_node_runs(ListRequest) -> ListNodeRunsReply = it.run_list(call).await;
+    get_node_run(NamedRef) -> NodeRun = it.run_get(call).await;
+    cancel_node_run(NamedRef) -> NodeRun = it.run_cancel(call).await;
+    pin_vm(PinVmRequest) -> Vm = it.change_vm("PinVm", call, node_run::pin).await;
     list_tasks(ListRequest) -> ListTasksReply = it.task_list(call).await;
     get_vm_stats(VmStatsRequest) -> Stats = it.vm_stats(call).await;
     get_node_stats(NodeStatsRequest) -> Stats = it.node_stats(call).await;

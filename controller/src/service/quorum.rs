@@ -18,7 +18,10 @@ use crate::core::{Sender, authority, caller::Caller, half_done};
 pub(crate) mod alert;
 pub(super) mod invitation;
 pub(super) mod node;
+pub(super) mod node_run;
 pub(super) mod operator;
+pub(super) mod receiver;
+pub(super) mod silence;
 
 /// Pieces of a backup that are buffered for the network.
 const PIECES_AHEAD: usize = 4;

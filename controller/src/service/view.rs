@@ -61,6 +61,7 @@ pub(crate) fn suggestion(state: &State, next: &Suggestion) -> proto::Suggestion 
         from: node(next.from),
         to: node(next.to),
         gain_permille: next.gain_permille,
+        load: String::new(),
     }
 }
 

@@ -64,9 +64,12 @@ pub async fn restore(
     let (header, state) = (backup.header, backup.state);
     let is_trial = matches!(purpose, Purpose::Trial);
     let epoch = epoch::next(&state, header.index, &header.ca_pem, purpose).await?;
-    let (mut authority, mut recovery_key) = first_authority(epoch, &header.cluster, &header.ca_pem, recovery)?;
+    let (mut authority, mut recovery_key) = first_authority(epoch, &header.cluster, &header.ca_pem, recovery.clone())?;
     if is_trial {
         (authority, recovery_key) = (first_authority(epoch, &header.cluster, "", None)?.0, None);
+    }
+    if let Some(recovery) = recovery.filter(|_| !is_trial) {
+        crate::core::cloud_keys::restore(&args.data, &state, &recovery)?;
     }
     let id = state.next_founder();
     let identity = authority.issue(&id.to_string())?;

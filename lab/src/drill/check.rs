@@ -28,6 +28,13 @@ pub fn refused(why: impl Into<String>) -> ApiError {
 /// Why it cannot run here.
 pub fn kind(kind: Kind, cloud: Option<&Cloud>) -> Result<(), ApiError> {
     let about = kind.about();
+    match cloud {
+        Some(_) if kind == Kind::ControllerPartition => return Err(refused("controller-partition needs --live")),
+        None if kind.is_run_by_cloud() => {
+            return Err(refused(format!("on a live cloud, {} runs only by 'drill run'", kind.name())));
+        }
+        _ => {}
+    }
     let Some(cloud) = cloud else {
         let why = format!("{} runs on {} only; on a live cloud it would hurt others", kind.name(), about.runs_on);
         return if about.live { Ok(()) } else { Err(refused(why)) };

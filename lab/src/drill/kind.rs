@@ -16,6 +16,7 @@ pub enum Kind {
     ClockStep,
     BackupRestore,
     LostMajority,
+    ControllerPartition,
 }
 
 /// A row of `trefoil drill list`.
@@ -40,12 +41,35 @@ impl Kind {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
+    /// Returns true if an installed cloud stages and judges the drill by itself.
+    pub fn is_run_by_cloud(self) -> bool {
+        matches!(self, Self::LeaderKill | Self::ControllerPartition | Self::AgentHang | Self::NodePower)
+    }
+
     pub fn about(self) -> About {
+        let about = self.in_lab();
+        match self {
+            Self::LeaderKill | Self::NodePower => {
+                About { runs_on: "a cloud of `trefoil up`; a live one that allows drills", ..about }
+            }
+            Self::AgentHang => {
+                About { runs_on: "a cloud of `trefoil up` with libvirt; a live one that allows drills", ..about }
+            }
+            _ => about,
+        }
+    }
+
+    fn in_lab(self) -> About {
         let row = |does, needs, runs_on| About { drill: self, does, needs, runs_on, live: false };
         match self {
             Self::LeaderKill => {
                 row("ends the leading controller as kill -9 does, later starts it again", "3 voters that agree", UP)
             }
+            Self::ControllerPartition => row(
+                "drops all that the leading controller sends to other machines",
+                "3 voters that agree",
+                "a live cloud that allows drills",
+            ),
             Self::LeaderTransfer => {
                 About { live: true, ..row("hands leadership to another controller", "3 voters that agree", ANY) }
             }

@@ -217,6 +217,7 @@ async fn act(stage: &mut Stage, kind: Kind, only: Option<&Vm>) -> Result<()> {
         Kind::AgentHang => host::run(stage, Hurt::Agent).await,
         Kind::BackupRestore => backup::run(stage, only).await,
         Kind::LostMajority => majority::lost_majority(stage).await,
+        Kind::ControllerPartition => unreachable!("`check::kind` refuses it"),
         Kind::ClockStep => clock::clock_step(stage).await,
     }
 }

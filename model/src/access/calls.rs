@@ -36,7 +36,7 @@ pub const CALLS: [(CallRight, &[&str]); 9] = [
         "ListInvoices", "GetInvoice", "ListAlerts", "ListAudit", "GetVmHistory", "ListTenants", "ListUsers",
         "GetCaller", "DeleteToken", "SignIn", "ListFlavors", "ListSettings", "GetTag", "ListTags", "ListTemplates",
         "ServerReflectionInfo", "ListVolumes", "GetVolume", "ListVolumeSnapshots", "GetVolumeSnapshot",
-        "ListStoragePools", "ListDeviceClasses", "GetDeviceClass",
+        "ListStoragePools", "ListDeviceClasses", "GetDeviceClass", "ListReceivers",
         "GetBackup", "PreviewBackupSchedule",
         "GetVmDefaults", "GetBackupSchedule", "ListCatalogue", "ListTasks", "ListSshKeys", "GetVmStats",
         "GetBalancerStats", "ListTopVms",
@@ -51,6 +51,7 @@ pub const CALLS: [(CallRight, &[&str]); 9] = [
     (CallRight::ReadAll, &[
         "ExplainVm", "GetFloatingPool", "ListNodes", "GetNode", "GetDrain", "SuggestMoves", "GetRecovery",
         "ListSetAside", "QuorumStatus", "GetStoragePool", "ListBills", "GetNodeStats",
+        "ListSilences", "ListNodeRuns", "GetNodeRun",
     ]),
     (CallRight::ReadAsOperator, &[
         "GetAuthority",
@@ -90,7 +91,7 @@ pub const CALLS: [(CallRight, &[&str]); 9] = [
         "CreateGroupBalancer", "ConfigureBalancer", "CreateListener", "SetListener", "DeleteListener",
     ]),
     (CallRight::Admin, &[
-        "CreateUser", "DeleteUser",
+        "CreateUser", "DeleteUser", "CreateReceiver", "ConfirmReceiver", "TestReceiver", "DeleteReceiver",
     ]),
     (CallRight::OperatorCommand, &[
         "MigrateVm", "CancelMigration", "SetBalancerImage", "SetUplink", "SetFloatingPool", "SetPrice", "SetSeller",
@@ -101,10 +102,11 @@ pub const CALLS: [(CallRight, &[&str]); 9] = [
         "EndRefounding",
         "CreateStoragePool", "SetStoragePool", "DeleteStoragePool",
         "CreateDeviceClass", "SetDeviceClass", "SetDeviceQuota", "AddDeviceUnit", "RemoveDeviceUnit", "DeleteDeviceClass",
+        "CreateSilence", "DeleteSilence", "CancelNodeRun", "PinVm",
     ]),
     (CallRight::Operator, &[
         "RebootNode", "SaveSetAside", "DeleteSetAside", "QuorumCheck", "BackUpQuorum", "UpgradeQuorum", "AddVoter",
-        "RemoveController", "TransferLeader", "AcceptClock", "ExchangeAuthority", "CreateInvitation",
+        "RemoveController", "TransferLeader", "AcceptClock", "ExchangeAuthority", "CreateInvitation", "StartNodeRun",
     ]),
 ];
 

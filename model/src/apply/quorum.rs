@@ -6,10 +6,12 @@ use crate::{
     Role, State, Timestamp, User,
 };
 
+mod alert;
 pub(super) mod node;
 pub(super) mod operator;
 pub(super) mod rebuild;
 pub(super) mod report;
+mod upkeep;
 
 /// The price of weight 1 for an hour until an operator sets another: a hundredth of a unit.
 const FIRST_PRICE_NANO: u64 = 10_000_000;

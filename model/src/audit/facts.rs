@@ -81,6 +81,7 @@ fn of_hardware(state: &State, vm: &Vm) -> Facts {
         ("machine type", vm.hardware.machine_type.clone()),
         ("devices", crate::DeviceCount::list_text(&vm.hardware.devices)),
         ("secure boot", vm.hardware.secure_boot.map(|it| it.to_string()).unwrap_or_default()),
+        ("pinned", if vm.pinned { "yes" } else { "" }.into()),
         ("time zone", vm.hardware.time_zone.clone()),
         ("card model", if vm.hardware.virtio_cards { "virtio" } else { "" }.into()),
         ("disk limit", vm.disk_limits.own.to_string()),

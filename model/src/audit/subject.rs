@@ -171,6 +171,8 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Flavor(L::Create { name, .. }) => ("flavor create", see.flavor(name)),
         Of::Flavor(L::Delete { name }) => ("flavor delete", see.flavor(name)),
         Of::DeviceClass(command) => of_device_class(state, command),
+        Of::Alert(command) => super::upkeep::of_alert(&see, command)?,
+        Of::Upkeep(command) => super::upkeep::of(&see, command)?,
         Of::Node(N::Label { node, .. }) => ("node label", see.node(*node)),
         Of::Node(N::Cordon { node, cordoned: true }) => ("node cordon", see.node(*node)),
         Of::Node(N::Cordon { node, cordoned: false }) => ("node uncordon", see.node(*node)),
@@ -203,6 +205,7 @@ pub(super) fn of_version(state: &State, vm: &Vm) -> Subject {
     let mut facts = vec![("status", vm.status().to_string()), ("reason", vm.reason.clone())];
     facts.extend(vm.placement.map(|placement| ("node", node(placement.node))));
     facts.extend(set([("cause", vm.last_end.as_ref().map(|end| end.cause.clone()).unwrap_or_default())]));
+    facts.extend(vm.moved_by_load.as_ref().map(|it| ("moved by load", it.1.clone())));
     facts.extend(vm.last_end.as_ref().map(|end| ("last end", format!("{} at {}", end.kind, moment_text(end.at.0)))));
     facts.extend(of_vm(state, vm));
     named(&vm.name, Some(facts))
@@ -266,7 +269,7 @@ impl Sight<'_> {
         named(name, flavor.map(|row| [of_size(row.size), more(row)].concat()))
     }
 
-    fn node(&self, id: NodeId) -> Subject {
+    pub fn node(&self, id: NodeId) -> Subject {
         let Some(node) = self.state.nodes().get(&id) else { return Subject::default() };
         let flags = [("cordoned", node.cordoned), ("draining", node.draining), ("maintenance", node.maintenance)];
         let flags = flags.into_iter().chain([("uplink", !node.no_uplink)]);

@@ -61,6 +61,9 @@ nouns! {
     AclEntry = "acl-entry",
     Listener = "listener",
     DeviceClass = "device-class",
+    Receiver = "receiver",
+    Silence = "silence",
+    NodeRun = "node-run",
 }
 
 impl Noun {
@@ -85,6 +88,7 @@ impl Noun {
                 | Self::AclEntry
                 | Self::Listener
                 | Self::DeviceClass
+                | Self::Receiver
         )
     }
 }

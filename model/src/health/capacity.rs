@@ -1,7 +1,11 @@
 //! The health of a host with its load: a host that stays saturated slows all its machines down.
 
 use super::{Grade, Health, of_node};
-use crate::{Node, NodeState, State, Telemetry, plan::moves, telemetry::SATURATED_NANOS};
+use crate::{
+    Node, NodeState, State, Telemetry,
+    plan::{load, moves},
+    telemetry::SATURATED_NANOS,
+};
 
 /// Adds to [`of_node`] what only the heartbeats tell.
 pub fn of_loaded_node(state: &State, telemetry: &Telemetry, node: &Node) -> Health {
@@ -21,7 +25,11 @@ pub fn of_loaded_node(state: &State, telemetry: &Telemetry, node: &Node) -> Heal
         (lasted >= SATURATED_NANOS).then(|| {
             let (name, minutes) = (&node.name, lasted / 60_000_000_000);
             let what = format!("has had no {resource} to spare for {minutes} minutes");
-            let remedy = format!("'trefoil vm top --node {name} --sort {sort}' lists the machines to move.");
+            let advice = load::reliefs(state, telemetry, state.now(), [node].into_iter(), |_| true).pop();
+            let remedy = match advice.map(|it| it.suggestion) {
+                Some(it) => format!("'trefoil vm migrate {} --to {}' would relieve it.", it.vm, it.to),
+                None => format!("'trefoil vm top --node {name} --sort {sort}' lists the machines to move."),
+            };
             let sentence = format!("Node {name} {what}.");
             Health::new(Grade::Degraded, format!("it {what}")).remedy(remedy).alert("node-saturated", node.id, sentence)
         })

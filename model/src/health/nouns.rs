@@ -12,6 +12,19 @@ use crate::{Balancer, FloatingIp, Image, Network, NodeId, Owned, State, StorageP
 pub struct Seen {
     pub name: String,
     pub health: Health,
+    pub tenant: Option<TenantId>,
+    /// Its number, and what makes an id of that. Few ids are needed.
+    id: (u64, fn(u64) -> String),
+}
+
+impl Seen {
+    pub fn id(&self) -> String {
+        self.id.1(self.id.0)
+    }
+}
+
+fn id_of<Id: From<u64> + Into<u64> + ToString>(id: Id) -> (u64, fn(u64) -> String) {
+    (id.into(), |number| Id::from(number).to_string())
 }
 
 /// One step of a walk over the rows of a noun.
@@ -83,7 +96,7 @@ impl Walk<'_> {
                 && self.concerns(row.tenant())
                 && let Some(health) = judge(row)
             {
-                visit(Seen { name: row.name(), health });
+                visit(Seen { id: id_of(row.id()), tenant: Some(row.tenant()), name: row.name(), health });
             }
         }
         last
@@ -101,7 +114,12 @@ impl Walk<'_> {
 fn nodes(walk: &Walk, visit: &mut dyn FnMut(Seen)) -> Option<u64> {
     let (most, mut last) = (if walk.tenant.is_some() { 0 } else { walk.most }, None);
     for (id, node) in walk.state.nodes().range(walk.rest::<NodeId>()).take(most) {
-        visit(Seen { name: node.name.clone(), health: of_loaded_node(walk.state, walk.telemetry, node) });
+        visit(Seen {
+            id: id_of(*id),
+            tenant: None,
+            name: node.name.clone(),
+            health: of_loaded_node(walk.state, walk.telemetry, node),
+        });
         last = Some(id.0);
     }
     last
@@ -110,7 +128,7 @@ fn nodes(walk: &Walk, visit: &mut dyn FnMut(Seen)) -> Option<u64> {
 fn pools(walk: &Walk, visit: &mut dyn FnMut(Seen)) -> Option<u64> {
     let (most, mut last) = (if walk.tenant.is_some() { 0 } else { walk.most }, None);
     for (id, pool) in walk.state.storage_pools().range(walk.rest::<StoragePoolId>()).take(most) {
-        visit(Seen { name: pool.name.clone(), health: of_pool(walk.state, pool) });
+        visit(Seen { id: id_of(*id), tenant: None, name: pool.name.clone(), health: of_pool(walk.state, pool) });
         last = Some(id.0);
     }
     last
@@ -128,7 +146,12 @@ fn tenants(walk: &Walk, visit: &mut dyn FnMut(Seen)) -> Option<u64> {
     let mut last = None;
     for (id, tenant) in walk.state.tenants().range(walk.rest::<TenantId>()).take(walk.most) {
         if walk.concerns(*id) {
-            visit(Seen { name: tenant.name.clone(), health: of_tenant(walk.state, tenant) });
+            visit(Seen {
+                id: id_of(*id),
+                tenant: Some(*id),
+                name: tenant.name.clone(),
+                health: of_tenant(walk.state, tenant),
+            });
         }
         last = Some(id.0);
     }

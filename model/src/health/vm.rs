@@ -8,6 +8,15 @@ pub fn of_vm(state: &State, vm: &Vm) -> Health {
         Some(host) => on_lost_host(state, vm, host),
         None => of_status(state, vm).and(of_host(state, vm)).and(of_volumes(state, vm)),
     };
+    if health.alerts.is_empty() && vm.backups.pending() == Some(vm.backups.overdue) {
+        let late = Health::new(Grade::Degraded, "its backup is overdue, because the one before has not ended")
+            .remedy("'trefoil task list' shows that one. Mend what it waits for, or lengthen the schedule.");
+        return health.and(late.alert(
+            "backup-overdue",
+            vm.id,
+            format!("The backup of machine {} is overdue.", vm.name),
+        ));
+    }
     if vm.backups.reason.is_empty() {
         return health;
     }

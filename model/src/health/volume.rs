@@ -31,7 +31,12 @@ pub fn of_pool(state: &State, pool: &StoragePool) -> Health {
         Fill::NearlyFull => filling(Grade::Degraded, "Ceph is 85 % full or more, so no volume is created or grown"),
         Fill::Full => filling(Grade::Down, "Ceph is full, so every write waits"),
     };
-    of_reach(state, pool).and(fill).and(closed)
+    let degraded = (!pool.degraded.is_empty()).then(|| {
+        Health::new(Grade::Degraded, format!("Ceph has {}", pool.degraded))
+            .remedy("'ceph health detail' says more. Take no host of Ceph down meanwhile.")
+            .alert("storage-pool-degraded", pool.id, format!("Storage pool {name}: Ceph has {}.", pool.degraded))
+    });
+    of_reach(state, pool).and(degraded.unwrap_or_default()).and(fill).and(closed)
 }
 
 /// A host that lacks the pool is no trouble unless a machine there uses the pool.

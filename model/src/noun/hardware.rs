@@ -120,6 +120,8 @@ pub struct Offer {
     pub accelerator: Accelerator,
     pub time_zone: String,
     pub devices: Vec<PciDevice>,
+    /// The host's name, a slash, and a digest of its machine id. Controllers and Ceph's daemons are found by it.
+    pub machine: String,
 }
 
 impl Offer {
@@ -316,6 +318,7 @@ impl Survey {
                 machine_types: names(machine_types),
                 uuid,
                 devices,
+                machine: text(&self.offer.machine),
                 time_zone: text(&self.offer.time_zone),
                 ..self.offer
             },

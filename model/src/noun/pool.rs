@@ -41,6 +41,8 @@ pub struct StoragePool {
     /// As a host reported it last.
     pub fill: Fill,
     pub created_at: Timestamp,
+    /// What its Ceph lacks, such as OSDs; empty if nothing.
+    pub degraded: String,
 }
 
 impl StoragePool {

@@ -159,6 +159,10 @@ pub struct Vm {
     pub keeps_root: bool,
     pub launched: crate::Launched,
     pub last_end: Option<crate::RunEnd>,
+    /// Neither load nor `node rebalance` moves it.
+    pub pinned: bool,
+    /// When load last moved it, and the figures behind that.
+    pub moved_by_load: Option<Box<(Timestamp, String)>>,
 }
 
 /// The policy for a VM whose host is lost, or gets no more answers from a leader.
@@ -247,6 +251,8 @@ pub struct Backups {
     /// As [`crate::Schedule::last_zone`].
     pub last_zone: Option<Box<crate::TimeZone>>,
     pub last_weekdays: u8,
+    /// The number of a backup that was still under way when the next was due.
+    pub overdue: u32,
 }
 
 impl Backups {

@@ -283,7 +283,7 @@ fn best_relief(
     };
     let relief = |vm: &Vm| {
         let again = before.iter().any(|earlier| earlier.vm == vm.id);
-        if again || vm.affinity().is_some() || state.may_move_to(vm, to.0, extra).is_err() {
+        if again || vm.pinned || vm.affinity().is_some() || state.may_move_to(vm, to.0, extra).is_err() {
             return None;
         }
         let after = fill(&from.0, from.1.minus(vm.size)).max(fill(&to.0, to.1.plus(vm.size)));
@@ -304,4 +304,18 @@ fn fill_permille(state: &State, node: &Node, held: Capacity) -> u64 {
         share(held.disk_bytes, room.disk_bytes),
     ];
     shares.into_iter().max().unwrap_or_default()
+}
+
+/// Lists the VMs of a node that a drain could not move now, each with the reason.
+pub fn stuck_on<'a>(state: &'a State, telemetry: &Telemetry, node: NodeId) -> Vec<(&'a Vm, String)> {
+    let mut ranking = LoadRanking::new(state, telemetry);
+    let judge = |vm: &'a Vm| match goes(state, &mut ranking, vm, state.now()) {
+        Goes::Blocked(why) | Goes::Never(why) => Some((vm, why)),
+        Goes::Now | Goes::Later(_) => {
+            let to = best(state, &mut ranking, vm).ok()?;
+            ranking.promise(to, state.need(vm));
+            None
+        }
+    };
+    state.vms_on_node(node).filter_map(judge).collect()
 }

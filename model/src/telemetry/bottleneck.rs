@@ -85,10 +85,14 @@ impl Bottleneck {
     }
 }
 
+pub(super) fn waits_for_host(ran: u64, waited: u64) -> bool {
+    waited >= WAITING_PERMILLE && waited >= ran / 4
+}
+
 /// A busy host comes first: more vCPUs would only wait too.
 fn cpus(name: &str, vcpus: u64, values: &Values) -> Option<Bottleneck> {
     let (ran, waited) = (values.get(Metric::Cpu)?, values.get(Metric::CpuWait).unwrap_or(0));
-    if waited >= WAITING_PERMILLE && waited >= ran / 4 {
+    if waits_for_host(ran, waited) {
         let what = format!("its host is busy: it waits for a CPU {} % of the time", waited / 10);
         let remedy = format!("More vCPUs would not help. An operator can move it: 'trefoil vm migrate {name}'.");
         return Some(Bottleneck::new("busy-host", what, remedy));

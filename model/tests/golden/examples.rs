@@ -81,6 +81,43 @@ pub fn of_level_3() -> Vec<Entry> {
         ),
         entry(910, Command::DeviceClass(DeviceClassCommand::Delete { name: name() })),
     ]
+    .into_iter()
+    .chain((911..).zip(unattended()).map(|(i, command)| entry(i, command)))
+    .collect()
+}
+
+fn unattended() -> impl Iterator<Item = Command> {
+    use {AlertCommand as A, UpkeepCommand as U};
+    let (tenant, node, vm, name) = (TenantId(1), NodeId(1), VmId(1), || "ops".to_owned());
+    let notice = || Notice { kind: "node-lost".into(), id: name(), what: name(), remedy: name(), at: Timestamp(5) };
+    let alerts = [
+        A::CreateReceiver {
+            key: (tenant, name()),
+            receiver: Receiver { sealed: vec![1], ..Default::default() },
+            replace: true,
+        },
+        A::ConfirmReceiver { key: (tenant, name()), code: Digest([1; 32]) },
+        A::DeleteReceiver { key: (tenant, name()) },
+        A::Silence { on: "node-1".into(), kind: "node-lost".into(), millis: 9000, reason: name() },
+        A::EndSilence { number: 7 },
+        A::Tell { audience: tenant, firing: vec![notice()], resolved: vec![name()] },
+        A::NoteDelivery { key: (tenant, name()), number: 7, failure: name() },
+        A::Announce { notice: notice() },
+        A::AddCloudKey { recipient: name(), key: CloudKey { authority: "0.1".into(), wrapped: vec![2] } },
+    ];
+    let upkeep = [
+        U::GoDown { node, is_shared: true, force: true },
+        U::StayUp { node },
+        U::StartRun { order: RunOrder { nodes: vec![node], millis: 5, ..Default::default() } },
+        U::CancelRun { run: 7 },
+        U::AdvanceRun { run: 7, node, stage: RunStage::Drain, news: RunNews::Waits(name()) },
+        U::LocateController { controller: ControllerId(1), node },
+        U::NoteCeph { pool: StoragePoolId(1), degraded: name() },
+        U::SetRebalance { mode: Rebalance::Auto },
+        U::Pin { vm, pinned: true },
+        U::MoveByLoad { vm, to: node, why: name() },
+    ];
+    alerts.map(Command::Alert).into_iter().chain(upkeep.map(Command::Upkeep))
 }
 
 fn entry(i: u64, command: Command) -> Entry {

@@ -98,7 +98,7 @@ impl Cloud {
         );
     }
 
-    fn shows(&mut self, vm: VmId, phase: Phase) {
+    pub(super) fn shows(&mut self, vm: VmId, phase: Phase) {
         self.shows_at(self.row(vm).placement.unwrap(), vm, phase);
     }
 

@@ -315,6 +315,7 @@ fn start_agent(
     }
     drop(data);
     let config = AgentConfig {
+        allows_drills: false,
         data: dir.to_owned(),
         listen: (Ipv4Addr::LOCALHOST, 0).into(),
         advertise: None,

@@ -1,14 +1,14 @@
-//! Lists the images in a Ceph pool for a controller, which cannot reach Ceph itself.
+//! Lists the images in a Ceph pool, and asks its Ceph, for a controller, which cannot reach Ceph itself.
 
 use std::sync::Arc;
 
 use api::{
     error::ApiError,
-    proto::{ListPoolImagesReply, ListPoolImagesRequest},
+    proto::{AskCephReply, AskCephRequest, ListPoolImagesReply, ListPoolImagesRequest},
 };
 use tokio::sync::Semaphore;
 
-use crate::{host::Host, host_pools::on_own_thread};
+use crate::{host::Host, host_pools::on_own_thread, pool};
 
 /// Limits concurrent listings. Each is a process, which waits for seconds when Ceph has just gone away.
 const MOST_LISTINGS: usize = 4;
@@ -27,17 +27,29 @@ impl PoolImages {
     pub async fn list(&self, request: ListPoolImagesRequest) -> Result<ListPoolImagesReply, ApiError> {
         let ListPoolImagesRequest { name, fsid, ceph_pool, prefix } = request;
         let pool = self.host.pools.reached(&name).filter(|pool| pool.fsid == fsid && pool.ceph_pool == ceph_pool);
-        let pool =
-            pool.ok_or_else(|| ApiError::new("unavailable", "this host does not reach that storage pool now"))?;
-        let busy = |_| ApiError::overloaded(format!("this host lists {MOST_LISTINGS} storage pools already"));
-        let (host, slot) = (self.host.clone(), self.listing.clone().try_acquire_owned().map_err(busy)?);
-        let listed = on_own_thread(move || {
-            let _slot = slot;
-            host.pools.get(&pool).images()
-        });
-        let listed = listed.await.ok_or_else(|| ApiError::internal("a blocking task was cut short"))?;
-        let mut images = listed.map_err(|error| ApiError::new("unavailable", error.to_string()))?;
+        let mut images = self.with(pool, |pool| pool.images()).await?;
         images.retain(|image| image.starts_with(&prefix));
         Ok(ListPoolImagesReply { images })
+    }
+
+    pub async fn ask(&self, request: AskCephRequest) -> Result<AskCephReply, ApiError> {
+        self.with(self.host.pools.reached(&request.pool), move |pool| pool.ask(&request.host, request.noout)).await
+    }
+
+    async fn with<T: Send + 'static>(
+        &self,
+        pool: Option<model::assignment::DesiredPool>,
+        call: impl FnOnce(&dyn pool::Pool) -> pool::Result<T> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let pool =
+            pool.ok_or_else(|| ApiError::new("unavailable", "this host does not reach that storage pool now"))?;
+        let busy = |_| ApiError::overloaded(format!("this host asks {MOST_LISTINGS} storage pools already"));
+        let (host, slot) = (self.host.clone(), self.listing.clone().try_acquire_owned().map_err(busy)?);
+        let answer = on_own_thread(move || {
+            let _slot = slot;
+            call(&*host.pools.get(&pool))
+        });
+        let answer = answer.await.ok_or_else(|| ApiError::internal("a blocking task was cut short"))?;
+        answer.map_err(|error| ApiError::new("unavailable", error.to_string()))
     }
 }

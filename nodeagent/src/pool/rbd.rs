@@ -25,6 +25,7 @@ use session::Session;
 mod export;
 mod fence;
 mod files;
+mod health;
 mod image;
 mod make;
 mod probe;
@@ -196,6 +197,10 @@ impl Pool for Rbd {
 
     fn read_small(&self, image: &str) -> Result<Option<Vec<u8>>> {
         export::read_small(&self.about(image, None)?, image)
+    }
+
+    fn ask(&self, host: &str, noout: Option<bool>) -> Result<api::proto::AskCephReply> {
+        health::ask(&Session::impatient(self)?, host, noout)
     }
 
     fn write_small(&self, image: &str, bytes: &[u8], epoch: u64) -> Result<()> {

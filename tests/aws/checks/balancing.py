@@ -123,6 +123,7 @@ assert (made["Scheme"], made["DNSName"], made["VpcId"]) == ("internet-facing", n
 assert [it["address"][:7] for it in native["directors"]] == ["10.8.0.", "10.8.1."]
 assert ec2.describe_addresses()["Addresses"] == []
 assert len(ec2.describe_instances(Filters=[{"Name": "vpc-id", "Values": [vpc]}])["Reservations"]) == 1
+assert ec2.describe_instances(Filters=[{"Name": "instance-id", "Values": []}])["Reservations"] == []
 assert new_balancer("Shop", Subnets=[third, second, first])["LoadBalancerArn"] == shop
 with refused("DuplicateLoadBalancerName"):
     new_balancer("Shop", Subnets=[first])

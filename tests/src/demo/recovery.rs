@@ -17,6 +17,9 @@ use testkit::{
 };
 
 use super::{quorum, story::domains};
+use crate::receivers::Receivers;
+
+const OPERATOR: &str = "ops@example.org";
 
 /// Backs a machine up, cuts the power of its host, and checks that the machine runs elsewhere with the backup's data. Then switches
 /// the host on again, and checks that it drops its old copy of the machine.
@@ -31,6 +34,7 @@ pub fn power_cut(cloud: &Cloud, guest: &Guest) -> Result<String> {
         Ok((guest.show(cloud)?["backups"]["safe_at_millis"].as_u64() > Some(0)).then_some(()))
     })?;
 
+    let servers = mail_server(cloud, if guest.node == "h1" { "h2" } else { "h1" })?;
     let cut = Instant::now();
     cloud.run(&["lab", "poweroff", &guest.node])?;
     until("the host is declared lost", CHANGE, || {
@@ -49,11 +53,16 @@ pub fn power_cut(cloud: &Cloud, guest: &Guest) -> Result<String> {
     let after = moved.booted(cloud)?;
     ensure!(after.boots == before.boots + 1, "its disk has booted {} times, not {}", after.boots, before.boots + 1);
     let answered = cut.elapsed();
+    let mail = until("a mail tells of it", CHANGE, || Ok(servers.find(OPERATOR, "node-lost").ok()))?;
+    let [subject, text] =
+        ["subject", "text"].map(|part| mail[part].as_str().unwrap_or_default().trim().replace('\n', "\n      "));
+    cloud.run(&["receiver", "delete", "ops"])?;
 
     cloud.run(&["lab", "start", &guest.node])?;
     nothing_left(cloud)?;
     Ok(format!(
-        "{} lost power; declared lost after {:.1} s, {} started on {} after {:.1} s and answered after {:.1} s, boot {} of the same disk",
+        "{} lost power; declared lost after {:.1} s, {} started on {} after {:.1} s and answered after {:.1} s, boot {} of the same disk\n\
+         \n      To: {OPERATOR}\n      Subject: {subject}\n\n      {text}",
         guest.node,
         declared.as_secs_f64(),
         guest.name,
@@ -62,6 +71,18 @@ pub fn power_cut(cloud: &Cloud, guest: &Guest) -> Result<String> {
         answered.as_secs_f64(),
         after.boots
     ))
+}
+
+/// Starts a mail server on a host, and makes it the cloud's receiver.
+fn mail_server(cloud: &Cloud, host: &str) -> Result<Receivers> {
+    let (node, program, dir) =
+        (cloud.ask(&["node", "show", host])?, cloud.binary().to_string_lossy(), cloud.dir().to_string_lossy());
+    let servers = Receivers::start(
+        node["underlay"].as_str().context("no address")?,
+        &[&program, "lab", "exec", "--dir", &dir, host],
+    )?;
+    cloud.run(&format!("receiver create ops {}", servers.mail(OPERATOR)).split(' ').collect::<Vec<_>>())?;
+    Ok(servers)
 }
 
 /// Checks that every host is up, and that there are as many domains as machines.

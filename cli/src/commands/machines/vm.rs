@@ -202,6 +202,15 @@ pub enum VmCommand {
         after_help = "Examples:\n  trefoil vm hardware web --hardware compatible\n  trefoil vm hardware web --cpu-model auto --machine-type auto"
     )]
     Hardware(hardware::HardwareArgs),
+    /// Keeps load and 'node rebalance' from moving a machine; a drain still does (operators)
+    #[command(after_help = "Example:\n  trefoil vm pin db")]
+    Pin {
+        #[command(flatten)]
+        target: Target,
+        /// Let them move it again
+        #[arg(long)]
+        off: bool,
+    },
     /// Puts an ISO into a CD drive of a machine, or takes it out; also while the machine runs
     #[command(subcommand)]
     Cdrom(cdrom::CdromCommand),
@@ -363,6 +372,11 @@ pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> 
         }
         VmCommand::Rate(args) => nic::rate(args, context).await,
         VmCommand::DiskLimit(args) => hardware::limit(args, context).await,
+        VmCommand::Pin { target, off } => {
+            let body = api::proto::PinVmRequest { tenant: context.tenant.clone(), vm: target.vm, pinned: Some(!off) };
+            let vm = change!(context, pin_vm, body)?;
+            context.print(&vm, || format!("{} is {}pinned", vm.name, if off { "not " } else { "" }))
+        }
         VmCommand::Hardware(args) => hardware::set(args, context).await,
         VmCommand::AddNic(args) => nic::add(args, context).await,
         VmCommand::RemoveNic(args) => nic::remove(args, context).await,

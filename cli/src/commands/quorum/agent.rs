@@ -138,6 +138,9 @@ pub struct HostSettings {
     /// Shell command that reboots this host when an operator asks for it [default: systemctl reboot; simulated: none]
     #[arg(long, value_name = "COMMAND")]
     reboot_command: Option<String>,
+    /// Let operators stage real faults on this host with 'drill run --live' [default: false]
+    #[arg(long, value_name = "BOOL")]
+    drills: Option<bool>,
     /// Disk space that images must leave free [default: 1GiB]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     image_reserve: Option<u64>,
@@ -243,6 +246,7 @@ impl HostSettings {
             underlay: self.underlay.or(file.underlay),
             hypervisor: self.hypervisor.or(file.hypervisor),
             accelerator: self.accelerator.or(file.accelerator),
+            drills: self.drills.or(file.drills),
             libvirt_uri: self.libvirt_uri.or(file.libvirt_uri),
             vcpus: self.vcpus.or(file.vcpus),
             memory: self.memory.or(file.memory),
@@ -301,6 +305,7 @@ impl HostSettings {
             controllers: self.controllers,
             hypervisor,
             reboot: self.reboot_command.or(reboot),
+            allows_drills: self.drills == Some(true),
             image_reserve_bytes: self.image_reserve.unwrap_or(DEFAULT_IMAGE_RESERVE_BYTES),
         })
     }

@@ -1,10 +1,13 @@
-//! `trefoil alert`: lists the conditions that need an operator's attention now.
+//! `trefoil alert`: lists the conditions that need an operator's attention now, and silences them.
 
-use api::{error::ApiError, proto::Alert};
+use api::{
+    error::ApiError,
+    proto::{Alert, CreateSilenceRequest, Silence},
+};
 use clap::Subcommand;
 
 use crate::{
-    context::{Context, read},
+    context::{Context, change, delete, read},
     output::Rows,
 };
 
@@ -13,11 +16,62 @@ pub enum AlertCommand {
     /// Lists what is wrong now, and what to do about it; works without a majority too
     #[command(after_help = "Example:\n  trefoil alert list")]
     List,
+    /// Keeps alerts from the operators' receivers for a time; one that outlasts it is sent
+    #[command(after_help = "Example:\n  trefoil alert silence --on rack2 --for 2h --reason disks")]
+    Silence {
+        /// A node with its machines and controller, a storage pool, or an id such as vm-17 [default: anything]
+        #[arg(long, value_name = "THING")]
+        on: Option<String>,
+        /// Kind of alert [default: any]
+        #[arg(long)]
+        kind: Option<String>,
+        /// Time after which it ends, up to 90d
+        #[arg(long = "for", value_name = "TIME", value_parser = crate::quantity::duration)]
+        time: std::time::Duration,
+        /// Why, for the other operators
+        #[arg(long)]
+        reason: String,
+    },
+    /// Lists the silences
+    #[command(after_help = "Example:\n  trefoil alert silences")]
+    Silences,
+    /// Ends a silence
+    #[command(after_help = "Example:\n  trefoil alert unsilence 4711")]
+    Unsilence {
+        /// Id of the silence
+        id: String,
+    },
 }
 
-pub async fn run(AlertCommand::List: AlertCommand, context: &Context) -> Result<(), ApiError> {
+pub async fn run(command: AlertCommand, context: &Context) -> Result<(), ApiError> {
+    let table = |all: &[Silence]| {
+        Rows::new(&["ID", "ON", "KIND", "UNTIL", "AUTHOR", "REASON"], all.iter().map(Silence::cells)).render(None)
+    };
+    match command {
+        AlertCommand::List => list(context).await,
+        AlertCommand::Silence { on, kind, time, reason } => {
+            let (on, kind, for_millis) =
+                (on.unwrap_or_default(), kind.unwrap_or_default(), time.as_millis().try_into().ok());
+            let silence = change!(context, create_silence, CreateSilenceRequest { on, kind, for_millis, reason })?;
+            context.print(&silence, || table(std::slice::from_ref(&silence)))
+        }
+        AlertCommand::Silences => {
+            let reply = read!(context, list_silences, context.page(String::new()))?;
+            context.print(&reply, || table(&reply.silences))
+        }
+        AlertCommand::Unsilence { id } => delete!(context, delete_silence, id),
+    }
+}
+
+async fn list(context: &Context) -> Result<(), ApiError> {
     let reply = read!(context, list_alerts, context.page(String::new()))?;
-    let row = |alert: &Alert| vec![alert.kind.clone(), alert.what.clone(), alert.remedy.clone()];
+    let row = |alert: &Alert| {
+        vec![
+            alert.kind.clone() + if alert.silenced { " (silenced)" } else { "" },
+            alert.what.clone(),
+            alert.remedy.clone(),
+        ]
+    };
     let table = Rows::new(&["KIND", "WHAT", "REMEDY"], reply.alerts.iter().map(row)).render(None);
     context.print(&reply, || match reply.more {
         0 if reply.alerts.is_empty() => "nothing needs attention".into(),

@@ -17,6 +17,7 @@ use crate::{
 
 mod moves;
 mod reboot;
+pub mod runs;
 
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
@@ -70,7 +71,7 @@ pub enum NodeCommand {
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Moves a few machines, so that resources are allocated more evenly across nodes
+    /// Moves a few machines, off crowded nodes or so that resources are allocated more evenly
     #[command(after_help = "Example:\n  trefoil node rebalance --dry-run")]
     Rebalance {
         /// Only show the moves
@@ -83,6 +84,12 @@ pub enum NodeCommand {
                             Example:\n  trefoil node reboot node-2\n  trefoil node reboot node-2 --drain"
     )]
     Reboot(reboot::RebootArgs),
+    /// Drains, updates and reboots nodes one by one; it goes on without this terminal
+    #[command(after_help = "Examples:\n  trefoil node update --all --dry-run\n  trefoil node update --all")]
+    Update(runs::UpdateArgs),
+    /// Lists the updates, reboots and drills, or shows one
+    #[command(after_help = "Examples:\n  trefoil node runs\n  trefoil node runs 4711 --cancel")]
+    Runs(runs::RunsArgs),
     /// Puts a node into maintenance: its machines wait for it, and it gets no new ones
     #[command(after_help = "Example:\n  trefoil node maintenance node-2\n  trefoil node maintenance node-2 --over")]
     Maintenance {
@@ -91,6 +98,9 @@ pub enum NodeCommand {
         /// End the maintenance
         #[arg(long)]
         over: bool,
+        /// Even if the quorum, Ceph or a load balancer would stop with the node
+        #[arg(long)]
+        force: bool,
     },
     /// Removes a node from the cloud; refused while it has machines or local volumes
     #[command(after_help = "Example:\n  trefoil node remove node-2")]
@@ -127,8 +137,15 @@ pub async fn run(command: NodeCommand, context: &Context) -> Result<(), ApiError
         NodeCommand::Drain { node, wait } => moves::drain(node, &wait, context).await,
         NodeCommand::Rebalance { dry_run } => moves::rebalance(dry_run, context).await,
         NodeCommand::Reboot(args) => reboot::reboot(args, context).await,
-        NodeCommand::Maintenance { node, over } => {
-            let node = change!(context, maintain_node, MaintainNodeRequest { name: node, maintenance: !over })?;
+        NodeCommand::Update(args) => runs::update(args, context).await,
+        NodeCommand::Runs(args) => runs::show(args, context).await,
+        NodeCommand::Maintenance { node, over, force } => {
+            let node = change!(
+                context.patient(),
+                maintain_node,
+                MaintainNodeRequest { name: node, maintenance: !over, force }
+            )?;
+            runs::warn(&node.warning);
             context.print(&node, || format!("{} '{}' {}", node.id, node.name, state(&node)))
         }
         NodeCommand::Remove { node, force } => {

@@ -22,7 +22,7 @@ pub enum SettingCommand {
     Set {
         /// Name, as the list shows it
         name: String,
-        /// New value: a number, or a name for cpu-model, machine-type, storage-pool, default-flavor, default-image and aws-region
+        /// New value: a number, or a name for cpu-model, machine-type, storage-pool, rebalance, default-flavor, default-image and aws-region
         value: String,
     },
     /// Lists settings with their ranges and what they are for

@@ -1,17 +1,14 @@
 //! Asks the OpenID provider for JSON, over HTTPS only. It follows no redirect. It uses the proxy that the environment names, but
 //! never for loopback.
 
-use std::{net::IpAddr, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use reqwest::{Url, header, redirect::Policy};
+use reqwest::{Url, header};
 use serde_json::Value;
 use tokio::{task::spawn_blocking, time::timeout};
-use tokio_rustls::rustls::{
-    ClientConfig, RootCertStore,
-    crypto::ring::default_provider,
-    pki_types::{CertificateDer, pem::PemObject},
-};
+
+use crate::core::https::{builder, in_pem, is_loopback, of_system};
 
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Limits an answer: enough for a person in thousands of groups.
@@ -32,22 +29,14 @@ impl Client {
                 let path = file.to_owned();
                 let pem = spawn_blocking(|| api::text::read_lossy(path)).await?;
                 let pem = pem.with_context(|| format!("cannot read {}", file.display()))?;
-                CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok).collect()
+                in_pem(&pem)
             }
-            None => spawn_blocking(rustls_native_certs::load_native_certs).await?.certs,
+            None => of_system().await?,
         };
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates);
-        let tls =
-            ClientConfig::builder_with_provider(default_provider().into()).with_safe_default_protocol_versions()?;
-        let tls = tls.with_root_certificates(roots).with_no_client_auth();
-        let builder = || {
-            reqwest::Client::builder()
-                .tls_backend_preconfigured(tls.clone())
-                .redirect(Policy::none())
-                .user_agent("trefoil")
-        };
-        Ok(Self { direct: builder().no_proxy().build()?, proxied: builder().build()? })
+        Ok(Self {
+            direct: builder(certificates.clone())?.no_proxy().build()?,
+            proxied: builder(certificates)?.build()?,
+        })
     }
 
     /// Gets `url`, or posts `form` to it.
@@ -89,9 +78,4 @@ pub(super) fn reason(error: &str, description: &str) -> String {
         (error, description) if description.is_empty() => format!(": {error}"),
         (error, description) => format!(": {error} ({description})"),
     }
-}
-
-fn is_loopback(url: &Url) -> bool {
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())
 }

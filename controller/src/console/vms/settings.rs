@@ -81,7 +81,12 @@ fn hardware(visit: &Visit, vm: &proto::Vm, it: &str) -> Markup {
             (form.text("time_zone", "Time zone of its clock", "", "Empty: as it is."))
         }
     };
-    form.folded("Change hardware", fields, "Save hardware", &format!("SetVmHardware?{it}"))
+    let (label, question) =
+        if vm.pinned { ("Unpin", "Load may then move it.") } else { ("Pin", "Load then never moves it.") };
+    html! {
+        (form.folded("Change hardware", fields, "Save hardware", &format!("SetVmHardware?{it}")))
+        @if visit.is_operator() { (Form::new(visit, "pin").asking(label, question, label, &format!("PinVm?{it}&pinned={}", !vm.pinned))) }
+    }
 }
 
 fn recovery(visit: &Visit, vm: &proto::Vm, it: &str) -> Markup {

@@ -123,9 +123,7 @@ pub(crate) struct Peer {
 #[tonic::async_trait]
 impl SeriesPeer for Peer {
     async fn read_series(&self, request: Request<ReadSeriesRequest>) -> Result<Response<ReadSeriesReply>, Status> {
-        let refused = |why: String| ApiError::forbidden(format!("only members of the quorum read its series: {why}"));
-        let holder = tls::peer(&request).ok_or_else(|| refused("the caller showed no certificate".into()))?;
-        self.core.replica.member(&holder).map_err(refused)?;
+        self.core.must_be_member(&request)?;
         let ReadSeriesRequest { id, periods, since_millis } = request.into_inner();
         let subject: Subject = id.parse().map_err(|()| ApiError::invalid("id must be that of a machine or a node"))?;
         let periods: Option<Vec<_>> = periods.iter().take(Period::ALL.len()).map(|word| Period::named(word)).collect();

@@ -2,9 +2,9 @@
 
 use api::{error::ApiError, proto};
 use model::{
-    CloudCommand, Command, Hardware, HardwareChoice, Noun, State, StoragePool, StoragePoolCommand, TenantId, Vm,
-    VmCommand,
-    setting::{CPU_MODEL, DEFAULT_FLAVOR, DEFAULT_IMAGE, MACHINE_TYPE, STORAGE_POOL},
+    CloudCommand, Command, Hardware, HardwareChoice, Noun, Rebalance, State, StoragePool, StoragePoolCommand, TenantId,
+    Vm, VmCommand,
+    setting::{CPU_MODEL, DEFAULT_FLAVOR, DEFAULT_IMAGE, MACHINE_TYPE, REBALANCE, STORAGE_POOL},
 };
 
 use crate::{
@@ -25,6 +25,11 @@ impl Service {
                 STORAGE_POOL => {
                     let pool = resolve::pool(state, &value).map_err(|error| error.about("value"))?.id;
                     return Ok(Command::StoragePool(StoragePoolCommand::SetDefault { pool }));
+                }
+                REBALANCE => {
+                    let mode = Rebalance::ALL.into_iter().find(|it| it.word() == value);
+                    let mode = mode.ok_or_else(|| ApiError::must_be("value", &value, "off, advise or auto"))?;
+                    return Ok(Command::Upkeep(model::UpkeepCommand::SetRebalance { mode }));
                 }
                 model::AWS_REGION => return Ok(Command::Cloud(CloudCommand::SetRegion { name: chosen.into() })),
                 DEFAULT_FLAVOR => {
@@ -108,6 +113,12 @@ pub(in crate::service) fn settings(state: &State) -> Vec<proto::TextSetting> {
             value: state.region().into(),
             default_value: model::USUAL_REGION.into(),
             about: "the region that clients of the EC2-compatible endpoint must name".into(),
+        },
+        proto::TextSetting {
+            name: REBALANCE.into(),
+            value: state.cluster().rebalance.word().into(),
+            default_value: Rebalance::default().word().into(),
+            about: "whether load moves machines off a crowded node: off, advise or auto".into(),
         },
     ]
 }

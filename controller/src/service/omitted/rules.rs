@@ -90,7 +90,8 @@ fn lists(words: &str, word: &str) -> bool {
 
 fn common() -> Vec<Row> {
     let unpaged = "GetFloatingPool ListAlerts ListFlavors ListInvoices ListPrices ListSettings ListTemplates ListUsers \
-                   ListStoragePools SuggestMoves ListCatalogue ListTasks ListDeviceClasses";
+                   ListStoragePools SuggestMoves ListCatalogue ListTasks ListDeviceClasses ListReceivers ListSilences \
+                   ListNodeRuns";
     vec![
         ("", "vm name key", Required),
         ("", "tenant", Means("the caller's tenant, or the only one; in an operator's list, all")),
@@ -351,6 +352,23 @@ fn hosts() -> Vec<Row> {
         ("SetDeviceClass", "weight_milli", Required),
         ("SetDeviceQuota", "units", Required),
         ("AddDeviceUnit RemoveDeviceUnit", "node address", Required),
+        ("RebootNode MaintainNode", "force", Means("no")),
+        (
+            "CreateReceiver ConfirmReceiver TestReceiver DeleteReceiver",
+            "of_tenant",
+            Means("the caller's tenant, or the operators"),
+        ),
+        ("CreateReceiver", "mail webhook alertmanager ping smtp password secret ca_pem", Means("none")),
+        ("CreateReceiver", "sender", Means("the first address")),
+        ("CreateReceiver", "only_critical for_tenants replace", Means("no")),
+        ("ConfirmReceiver", "code", Required),
+        ("CreateSilence", "on kind", Means("any")),
+        ("CreateSilence", "for_millis reason", Required),
+        ("StartNodeRun", "kind", Required),
+        ("StartNodeRun", "nodes hold_millis", Means("none")),
+        ("StartNodeRun", "all allow_stop force dry_run", Means("no")),
+        ("StartNodeRun", "grace_millis", Usual(json!(defaults::NODE_GRACE_MILLIS))),
+        ("PinVm", "pinned", Required),
         ("LabelNode", "labels", Required),
         ("CordonNode", "cordoned", Required),
         ("MaintainNode", "maintenance", Required),

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use model::{
     Controller, Owned, State, TenantId,
     alert::{self, Alert},
-    health::{Health, NOUNS, QuorumSurvey, SurveyedMember, Walk},
+    health::{Health, NOUNS, QuorumSurvey, Seen, SurveyedMember, Walk},
 };
 use raft::{MemberStatus, QuorumStatus, Role};
 use tokio::time::timeout;
@@ -41,7 +41,14 @@ impl Service {
             if *count > MOST_OF_A_KIND {
                 reply.more += 1;
             } else {
-                reply.alerts.push(proto::Alert { kind: kind.into(), id, what, remedy });
+                reply.alerts.push(proto::Alert {
+                    kind: kind.into(),
+                    id,
+                    what,
+                    remedy,
+                    critical: alert::CRITICAL.contains(&kind),
+                    silenced: false,
+                });
             }
         };
         if caller.sees_all() {
@@ -49,7 +56,17 @@ impl Service {
         }
         // A user who sees all tenants gets the alerts of hosts and pools also when asking for one tenant.
         let whose = |noun| tenant.filter(|_| !["node", "storage-pool"].contains(&noun) || !caller.sees_all());
-        each_health(&self.core, whose, |_, health| health.alerts.into_iter().for_each(&mut add)).await;
+        each_health(&self.core, whose, |_, seen| seen.health.alerts.into_iter().for_each(&mut add)).await;
+        tenant.into_iter().flat_map(|it| self.core.replica.read(|state| alert::of_receivers(state, it))).for_each(add);
+        let (audience, now) =
+            (tenant.filter(|_| !caller.sees_all()).unwrap_or(model::OPERATORS), self.core.replica.now());
+        self.core.replica.read(|state| {
+            reply.has_receiver = state.receivers_of(audience).any(|(_, it)| it.kind != model::ReceiverKind::Ping);
+            for it in reply.alerts.iter_mut().filter(|_| caller.sees_all()) {
+                let proto::Alert { kind, id, what, remedy, .. } = it.clone();
+                it.silenced = state.is_silenced(&model::Notice { kind, id, what, remedy, at: now }, now);
+            }
+        });
         Ok(reply)
     }
 }
@@ -119,7 +136,7 @@ pub(in crate::service) async fn survey(core: &Core) -> Surveyed {
 pub(crate) async fn each_health(
     core: &Core,
     whose: impl Fn(&'static str) -> Option<TenantId>,
-    mut visit: impl FnMut(&'static str, Health),
+    mut visit: impl FnMut(&'static str, Seen),
 ) {
     for nouns in &NOUNS {
         let (tenant, mut next) = (whose(nouns.noun), Some(0));
@@ -127,7 +144,7 @@ pub(crate) async fn each_health(
             next = core.replica.read(|state| {
                 core.with_telemetry(|telemetry| {
                     let walk = Walk { state, telemetry, tenant, after, most: AT_ONCE };
-                    (nouns.step)(&walk, &mut |seen| visit(nouns.noun, seen.health))
+                    (nouns.step)(&walk, &mut |seen| visit(nouns.noun, seen))
                 })
             });
             tokio::task::yield_now().await;

@@ -3,7 +3,10 @@
 use std::ops::Bound;
 
 use api::{error::ApiError, proto};
-use model::{Command, NodeCommand, NodeId, NodeState, State, plan::moves};
+use model::{
+    Command, NodeCommand, NodeId, NodeState, State,
+    plan::{load, moves},
+};
 
 use crate::{
     core::{boottime, caller::Caller, probe::Probed, transfer},
@@ -13,7 +16,7 @@ use crate::{
 /// Limits the machines and volumes listed for a drain: more machines than a host runs, and few enough for one message.
 const MOST_LEFT: usize = 1_000;
 /// Longest grace period, the same as for shutting a machine down.
-const MOST_GRACE_MILLIS: u64 = 60 * 60 * 1000;
+pub(super) const MOST_GRACE_MILLIS: u64 = 60 * 60 * 1000;
 
 impl Service {
     pub(in crate::service) async fn node_list(
@@ -54,7 +57,21 @@ impl Service {
         call: Call<proto::MaintainNodeRequest>,
     ) -> Result<proto::Node, ApiError> {
         let command = |node| NodeCommand::Maintain { node, maintenance: call.body.maintenance };
-        self.change_node("MaintainNode", &call, &call.body.name, command).await
+        let (mut warning, mut claimed) = (String::new(), None);
+        if call.body.maintenance {
+            call.caller.must_be_operator()?;
+            let node = self.core.read(false.into(), |state| resolve::node(state, &call.body.name).cloned()).await?.0?;
+            // Nothing more goes down with a host that is away already.
+            if !node.maintenance && matches!(node.state, NodeState::Up | NodeState::AgentAway) {
+                warning = self.go_down(&call.caller, &node, call.body.force).await?;
+claimed = Some(node.id);
+            }
+        }
+        let changed = self.change_node("MaintainNode", &call, &call.body.name, command).await;
+if let Some(node) = claimed.filter(|_| !changed.as_ref().is_ok_and(|it| it.maintenance)) {
+self.stay_up(node).await;
+}
+Ok(proto::Node { warning, ..changed? })
     }
 
     pub(in crate::service) async fn node_label(
@@ -98,16 +115,21 @@ impl Service {
                 _ if node.incarnation != body.incarnation => {
                     refuse("incarnation", "changed", "has opened a new session meanwhile; look at it again")
                 }
-                NodeState::Up => Ok(transfer::Target::from(node)),
+                NodeState::Up => Ok(node.clone()),
                 _ => refuse("name", "host-down", "is not up, so nobody there can be asked to reboot it"),
             }
         };
-        let target = self.core.read(false.into(), look).await?.0?;
+        let node = self.core.read(false.into(), look).await?.0?;
+        let (target, warning) = (transfer::Target::from(&node), self.go_down(&caller, &node, body.force).await?);
         self.core.note(&caller.sender(), model::Operation::RebootNode(target.node)).await?;
         tracing::info!(user = caller.name, node = %target.node, "asked to reboot a node");
-        transfer::reboot(&self.core, &target, body.grace_millis).await?;
+        let asked = transfer::reboot(&self.core, &target, body.grace_millis).await;
+        if asked.as_ref().is_err_and(|error| error.code == "precondition") {
+self.stay_up(node.id).await;
+        }
+        asked?;
         let (node, _) = self.core.read(false.into(), |state| self.node_shown(state, &body.name)).await?;
-        node
+        Ok(proto::Node { warning, ..node? })
     }
 
     pub(in crate::service) async fn node_drain(
@@ -137,7 +159,19 @@ impl Service {
         call: Call<proto::ListRequest>,
     ) -> Result<proto::SuggestMovesReply, ApiError> {
         let stale = call.body.consistency.unwrap_or_default().stale;
-        let look = |state: &State| moves::rebalance(state).iter().map(|next| view::suggestion(state, next)).collect();
+        let now = self.core.replica.now();
+        let look = |state: &State| {
+            let by_load =
+                self.core.with_telemetry(|it| load::reliefs(state, it, now, state.nodes().values(), |_| true));
+            // Moves by reservations could undo those that end waiting.
+            if by_load.is_empty() {
+                return moves::rebalance(state).iter().map(|next| view::suggestion(state, next)).collect();
+            }
+            by_load
+                .into_iter()
+                .map(|it| proto::Suggestion { load: it.why, ..view::suggestion(state, &it.suggestion) })
+                .collect()
+        };
         let (moves, read_at) = self.core.read(stale.into(), look).await?;
         Ok(proto::SuggestMovesReply { moves, read_at: Some(read_at) })
     }

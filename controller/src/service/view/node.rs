@@ -102,6 +102,7 @@ pub(crate) fn node(state: &State, telemetry: &Telemetry, node: &Node) -> proto::
         devices: Vec::new(),
         cpu_flags: Vec::new(),
         address_bits: 0,
+        warning: String::new(),
         default_cpu_model: common.cpu_model,
         default_machine_type: common.machine_type,
         host_uuid: survey.map(|survey| survey.offer.uuid.clone()).unwrap_or_default(),

@@ -133,6 +133,7 @@ fn hardware(state: &State, vm: &Vm) -> proto::Vm {
             vm.hardware.virtio_cards || vm.hardware.kind == model::HardwareKind::Virtio,
         ),
         secure_boot: vm.hardware.secure_boot.map(|it| it.to_string()).unwrap_or_default(),
+        pinned: vm.pinned,
         time_zone: vm.hardware.time_zone.clone(),
         devices: vm.hardware.devices.iter().map(ToString::to_string).collect(),
         cpu_flags: vm.hardware.cpu_flags.names().map(Into::into).collect(),

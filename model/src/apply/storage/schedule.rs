@@ -130,6 +130,9 @@ impl State {
             return Err(Rejection::Stale(format!("no backup of {id} is due")));
         }
         let mut vm = vm.clone();
+        if let Some(number) = vm.backups.pending().filter(|_| self.knows(crate::level::UNATTENDED)) {
+            vm.backups.overdue = number;
+        }
         vm.backups.due_at = self.schedule_of(&vm).next_after(m.now);
         let is_lenient = self.knows(level::EVERYDAY);
         let has_no_data = !vm.existed || vm.wanted == Wanted::Deleted || (vm.never_ran && !self.has_only_volumes(&vm));

@@ -69,6 +69,7 @@ pub fn offer(h: &Libvirt) -> Result<Offer> {
         accelerator: h.trials.accelerator,
         time_zone: time_zone().unwrap_or_default(),
         devices: pci::devices(Path::new("/")),
+        machine: api::upkeep::this_machine(),
     })
 }
 

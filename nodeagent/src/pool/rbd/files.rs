@@ -72,6 +72,16 @@ pub struct Files {
 }
 
 impl Files {
+    /// Returns the same with the key that may stop OSDs, if the folder has one. QEMU never gets that.
+    pub fn for_maintenance(&self, folder: &Path) -> Result<Option<Self>> {
+        let file = folder.join("maintenance.key");
+        if !file.exists() {
+            return Ok(None);
+        }
+        let (user, key) = user_of(&read(&file)?).map_err(|why| lacking(&file, why))?;
+        Ok(Some(Self { user, key, ..self.clone() }))
+    }
+
     pub fn read(folder: &Path, fsid: Option<&str>) -> Result<Self> {
         let conf = find(folder, "ceph.conf", "conf", "`ceph config generate-minimal-conf`")?;
         let keyring = find(folder, "keyring", "keyring", "`ceph auth get client.trefoil`")?;

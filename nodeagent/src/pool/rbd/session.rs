@@ -80,13 +80,7 @@ impl<'a> Session<'a> {
     }
 
     fn with(rbd: &'a Rbd, job: Option<&'a Job>, seconds: u64) -> Result<Self> {
-        let files = rbd.files()?;
-        let conf = |request_seconds| {
-            in_memory(files.tool_conf(seconds, request_seconds).as_bytes())
-                .map_err(|e| PoolError::Failed(format!("cannot prepare Ceph's settings: {e}")))
-        };
-        let (conf, copy_conf) = (conf(seconds)?, conf(job.map_or(seconds, |_| COPY_PATIENCE_SECONDS))?);
-        let session = Self { rbd, job, files, conf, copy_conf, seconds };
+        let session = Self::unchecked(rbd, rbd.files()?, job, seconds)?;
         if rbd.checks_fsid && rbd.known().verified.as_ref() != Some(&session.files) {
             let found = session.fsid()?;
             if !found.eq_ignore_ascii_case(&rbd.spec.fsid) {
@@ -95,6 +89,21 @@ impl<'a> Session<'a> {
             *rbd.known() = Known { verified: Some(session.files.clone()), ..Known::default() };
         }
         Ok(session)
+    }
+
+    fn unchecked(rbd: &'a Rbd, files: Files, job: Option<&'a Job>, seconds: u64) -> Result<Self> {
+        let conf = |request_seconds| {
+            in_memory(files.tool_conf(seconds, request_seconds).as_bytes())
+                .map_err(|e| PoolError::Failed(format!("cannot prepare Ceph's settings: {e}")))
+        };
+        let (conf, copy_conf) = (conf(seconds)?, conf(job.map_or(seconds, |_| COPY_PATIENCE_SECONDS))?);
+        Ok(Self { rbd, job, files, conf, copy_conf, seconds })
+    }
+
+    /// Returns a session with the second key, if the host has that.
+    pub fn for_maintenance(&self) -> Result<Option<Self>> {
+        let files = self.files.for_maintenance(&self.rbd.data.join(super::POOLS).join(&self.rbd.spec.name))?;
+        files.map(|files| Self::unchecked(self.rbd, files, None, self.seconds)).transpose()
     }
 
     pub fn fsid(&self) -> Result<String> {

@@ -54,6 +54,7 @@ pub fn tpm_and_secure_boot() -> Seen {
         lab.ask("vm create web --image it --flavor large --hardware windows --firmware uefi --wait");
         web.says("TREFOIL-READY host=web ip=10.0.0.2", 0);
         web.types(SHOW, "on no word.");
+web.finds("strings /sys/firmware/efi/efivars/db-* | grep 'Windows UEFI CA 2023'");
         web.types("echo $(tpm-word first; sync).", "first.");
         lab.run("backup create web --wait; network create data --range 10.1.0.0/24; vm add-nic web data --wait");
         web.finds("ping -c 1 -W 2 10.1.0.1");
@@ -72,9 +73,9 @@ pub fn tpm_and_secure_boot() -> Seen {
         copy.types(SHOW, "on first.");
         lab.run(&format!("vm delete copy --wait; backup restore {backup} --in-place --discard-changes --wait"));
         let before = web.log().matches("TREFOIL-READY").count();
-        lab.run("vm start web --wait");
+        lab.run("vm hardware web --secure-boot off --cards virtio --time-zone Tokyo; vm start web --wait");
         web.says("TREFOIL-READY", before);
-        web.types(SHOW, "on first.");
+        web.types(SHOW, "off first.");
         "all of it".into()
     })
 }

@@ -5,7 +5,7 @@ use futures::FutureExt;
 use crate::accept::Line;
 
 mod causes;
-mod scale;
+pub(crate) mod scale;
 
 pub use causes::named;
 

@@ -59,7 +59,7 @@ pub(super) fn linux(stock: &Stock) -> Result<String> {
     stock.types("linux", "grep sizes /proc/cpuinfo\n", &format!("{bits} bits physical"))?;
 
     let floating = stock.ask("floating-ip create --vm linux")?;
-    let ip = floating["ip"].as_str().context("no address")?;
+    let ip = floating["address"].as_str().context("no address")?;
     let ping = || stock.beside(&format!("ping -c 2 -W 5 {ip}"));
     until("port 80 answers", PATIENCE, || stock.beside(&format!("curl -s -m 10 --noproxy * {ip}")).map(Some))?;
     ensure!(ping().is_err(), "a ping has passed the security group");
@@ -81,7 +81,7 @@ pub(super) fn linux(stock: &Stock) -> Result<String> {
 
 pub(super) fn ceph(stock: &Stock) -> Result<String> {
     let ceph = stock.ceph()?;
-    stock.ask(&format!("storage-pool create fast --fsid {} --ceph-pool trefoil --size 9G --wait", ceph.fsid()))?;
+    stock.ask(&format!("storage-pool create fast --fsid {} --ceph-pool trefoil --size 99G --wait", ceph.fsid()))?;
     let seen = recovers_in_ceph(stock, &ceph).and_then(|()| fills_up(stock, &ceph));
     let cleared = stock.ask("vm delete linux --wait");
     until("the pool is gone", PATIENCE, || stock.ask("storage-pool delete fast --force").map(Some))?;
@@ -140,7 +140,11 @@ pub(super) fn passthrough(stock: &Stock) -> Result<String> {
 }
 
 fn boot(stock: &Stock, host: usize, options: &str) -> Result<()> {
-    stock.create(host, "linux", &format!("--image trefoil/small --network it --cpus 1 --timeout 15m {options}"))?;
+    stock.create(
+        host,
+        "linux",
+        &format!("--image trefoil/small --network it --cpus 1 --disk 1G --timeout 15m {options}"),
+    )?;
     is_ready(stock)
 }
 

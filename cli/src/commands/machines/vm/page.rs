@@ -59,6 +59,7 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
             ("warning", vm.warnings.join("; ")),
             ("guest", guest.map(said).unwrap_or_default()),
             ("started", process.map(started).unwrap_or_default()),
+            ("pinned", if vm.pinned { "load does not move it" } else { "" }.into()),
             ("last run", vm.last_end_text(moment_text)),
             ("progress", progress.unwrap_or_default()),
             ("tried again at", retry.unwrap_or_default()),

@@ -134,10 +134,10 @@ fn suggestions(moves: &[Suggestion], dry_run: bool) -> String {
     let row = |(number, suggestion): (usize, &Suggestion)| {
         let gain = format!("{}.{}%", suggestion.gain_permille / 10, suggestion.gain_permille % 10);
         let asked = if !dry_run && number < MOST_AT_ONCE { "asked for" } else { "" };
-        let Suggestion { id, name, from, to, .. } = suggestion.clone();
-        vec![id, name, from, to, gain, asked.into()]
+        let Suggestion { id, name, from, to, load, .. } = suggestion.clone();
+        vec![id, name, from, to, gain, asked.into(), load]
     };
-    let header = &["ID", "NAME", "FROM", "TO", ">RELIEF", "NOW"];
+    let header = &["ID", "NAME", "FROM", "TO", ">RELIEF", "NOW", "LOAD"];
     Rows::new(header, moves.iter().enumerate().map(row)).render(None)
 }
 

@@ -5,14 +5,14 @@ use std::{io::IsTerminal, time::Duration};
 use api::{
     client::new_request_id,
     error::{ApiError, ErrorKind},
-    proto::{CordonNodeRequest, ListVmsRequest, Node, RebootNodeRequest, Vm},
+    proto::{CordonNodeRequest, ListVmsRequest, Node, RebootNodeRequest, StartNodeRunRequest, Vm},
 };
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
-use super::moves;
+use super::{moves, runs};
 use crate::{
-    context::{Context, read},
+    context::{Context, change, read},
     output::printable,
     quantity::{duration, duration_text},
     wait::WaitArgs,
@@ -30,6 +30,9 @@ pub struct RebootArgs {
     /// Time that machines get to shut down before they are switched off
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = api::defaults::text(api::defaults::NODE_GRACE_MILLIS))]
     grace: Duration,
+    /// Even if the quorum, Ceph or a load balancer would stop with the node
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -44,13 +47,35 @@ struct Watched {
 pub async fn reboot(args: RebootArgs, context: &Context) -> Result<(), ApiError> {
     let name = args.node;
     let before = read!(context, get_node, context.named(name.clone()))?;
+    let grace_millis = u64::try_from(args.grace.as_millis()).unwrap_or(u64::MAX);
     if args.drain {
+        let body = StartNodeRunRequest {
+            kind: "reboot".into(),
+            nodes: vec![name.clone()],
+            force: args.force,
+            grace_millis: Some(grace_millis),
+            ..Default::default()
+        };
+        match change!(context.patient(), start_node_run, body) {
+            // A cloud below feature level 3 has no runs, so this command takes the steps.
+            Err(_) if before.revision.is_empty() => {}
+            run => {
+                runs::verdict(&runs::follow(run?, Some(args.wait.deadline()), context).await?)?;
+                let node = read!(context, get_node, context.named(name))?;
+                return context.print(&node, || format!("{} '{}' {}", node.id, node.name, super::state(&node)));
+            }
+        }
         moves::empty(name.clone(), &args.wait, context).await?;
     }
     let watched = Watched { on: on(&machines(&before.id, context).await?), before };
-    let grace_millis = u64::try_from(args.grace.as_millis()).unwrap_or(u64::MAX);
-    let body = RebootNodeRequest { name: name.clone(), incarnation: watched.before.incarnation, grace_millis };
-    let mut node = read!(context, reboot_node, body)?;
+    let body = RebootNodeRequest {
+        name: name.clone(),
+        incarnation: watched.before.incarnation,
+        grace_millis,
+        force: args.force,
+    };
+    let mut node = read!(context.patient(), reboot_node, body)?;
+    runs::warn(&node.warning);
     if args.drain || args.wait.wanted(context) {
         node = until_back(&watched, &args.wait, context).await?;
     }

@@ -72,6 +72,11 @@ impl Report {
         let warnings: Vec<_> = findings.chain(self.warnings.clone()).map(|it| format!("warning: {it}")).collect();
         parts.push(printable(&warnings.join("\n")).into_owned());
         parts.extend(self.recovery_key.iter().map(|key| format!("recovery key: {key}\n{KEEP}")));
+        parts.extend(
+            self.recovery_key
+                .iter()
+                .map(|_| "No alert reaches a person yet: see 'trefoil receiver create --help'.".into()),
+        );
         parts.push(match &self.join_command {
             Some(command) => format!(
                 "On each other machine, run this as root within an hour. Keep it secret: it has an operator's rights.\n\n{command}"

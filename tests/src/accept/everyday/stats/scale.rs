@@ -74,6 +74,26 @@ fn verdict(is_reached: bool, seen: String) -> Seen {
     }
 }
 
+/// Measures what a receiver of alerts costs in such a cloud at rest.
+pub(crate) async fn with_a_receiver() -> Seen {
+    let cloud =
+        TestCloud::of(Options { controllers: 3, agents: 1, offer: None, isolated: false, snapshot_every: None }).await;
+    let (fleet, servers) =
+        (populate(&cloud).await, crate::receivers::Receivers::start("127.0.0.1", &[]).expect("servers"));
+    let without = cpu(&cloud).await;
+    cloud.typed(&format!("receiver create hook {}", servers.webhook("/hook")));
+    let index = async || cloud.set_parameter("index", "").await.expect("a write");
+    let (before, with) = (index().await, cpu(&cloud).await);
+    let entries = index().await - before - 1;
+    let more = without.into_iter().zip(with).map(|(without, with)| with - without).fold(f64::MIN, f64::max);
+    drop(fleet);
+    cloud.stop().await;
+    judged(
+        more <= 2.0 && entries == 0 && machines() == MACHINES,
+        format!("{entries} entries; {more:.1} % of a core more"),
+    )
+}
+
 fn machines() -> u64 {
     let asked = std::env::var("TREFOIL_MACHINES").map_or(MACHINES, |text| text.parse().expect("a number of machines"));
     asked.max(3 * PAGES).next_multiple_of(BATCH)

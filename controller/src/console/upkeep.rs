@@ -1,0 +1,113 @@
+//! The pages of receivers and silences, and of runs that update or drill nodes.
+
+use api::{error::ApiError, proto};
+use maud::{Markup, html};
+
+use super::{
+    Page, Visit,
+    form::{self, Form},
+    widget::table,
+};
+
+pub(super) async fn notifications(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let all: proto::ListReceiversReply = visit.read("ListReceivers", proto::ListRequest::default()).await?;
+    let rows = html! { @for (at, row) in all.receivers.iter().enumerate() {
+        @let it = format!("name={}&of_tenant={}", row.name, row.tenant);
+        @let form = Form::new(visit, &format!("try-{at}"));
+        tr { @for cell in row.cells() { td { (cell) } } td { @if visit.may_change() {
+            @if row.status == "unconfirmed" { (form.folded("Confirm", form.text("code", "Code from the mail", "", ""), "Confirm", &format!("ConfirmReceiver?{it}"))) }
+            @else { (form.around(form::button("Test", &row.name, &format!("TestReceiver?{it}")))) }
+            (form::delete(visit, &format!("receiver-{at}"), &row.name, &format!("DeleteReceiver?{it}")))
+        } } }
+    } };
+    let silences = if visit.sees_all() {
+        silences(visit).await?
+    } else {
+        html! {}
+    };
+    let body = html! {
+        p { "Receivers get each alert, and word when it has ended." }
+        @if visit.may_change() { (new_receivers(visit)) }
+        (table("receivers", &["Name", "Kind", "To", "Gets", "Waiting", "Status", "Actions"], rows))
+        (silences)
+    };
+    Ok(Page::new("Notifications", body).command("receiver list"))
+}
+
+fn new_receivers(visit: &Visit) -> Markup {
+    let kinds = [
+        ("mail", "Send mail"),
+        ("webhook", "Call a webhook"),
+        ("alertmanager", "Tell an Alertmanager"),
+        ("ping", "Ping a monitor each minute"),
+    ];
+    html! { @for (kind, title) in kinds {
+        @let form = Form::new(visit, kind);
+        @let fields = html! {
+            (form.text("name", "Name", "", ""))
+            (form.text(kind, if kind == "mail" { "Address" } else { "URL" }, "", ""))
+            @if kind == "mail" && visit.is_operator() {
+                (form.text("smtp", "Mail server", "", "smtps://USER@HOST for TLS, or smtp://USER@HOST for STARTTLS."))
+                label { "Password" input type="password" name="password" autocomplete="new-password"; }
+                (form.text("sender", "Sender", "", "Empty: the first address."))
+                (form.tick("for_tenants", "Send tenants' mail through this server too", false))
+            }
+            @if kind == "webhook" { label { "Signing secret (whsec_…)" input type="password" name="secret" autocomplete="new-password"; } }
+            @if kind != "ping" { (form.tick("only_critical", "Only critical alerts", false)) }
+        };
+        (form.folded(title, fields, "Create receiver", "CreateReceiver"))
+    } }
+}
+
+async fn silences(visit: &Visit<'_>) -> Result<Markup, ApiError> {
+    let all: proto::ListSilencesReply = visit.read("ListSilences", proto::ListRequest::default()).await?;
+    let rows = html! { @for row in &all.silences { tr {
+        @for cell in row.cells() { td { (cell) } }
+        td { (action(visit, &row.id, "End", "DeleteSilence")) }
+    } } };
+    let form = Form::new(visit, "silence");
+    let fields = html! {
+        (form.text("on", "Node, storage pool or id", "", "Empty: anything."))
+        (form.text("kind", "Kind of alert", "", "Empty: any."))
+        (form.text("for_millis", "For", "2h", "")) (form.text("reason", "Reason", "", ""))
+    };
+    Ok(html! {
+        h2 { "Silences" }
+        @if visit.is_operator() { (form.folded("New silence", fields, "Create silence", "CreateSilence")) }
+        (table("silences", &["Id", "On", "Kind", "Until", "Author", "Reason", "Actions"], rows))
+    })
+}
+
+fn action(visit: &Visit, id: &str, label: &str, call: &str) -> Markup {
+    html! { @if visit.is_operator() { (Form::new(visit, &format!("row-{id}")).around(form::button(label, id, &format!("{call}?name={id}")))) } }
+}
+
+pub(super) async fn runs(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let all: proto::ListNodeRunsReply = visit.read("ListNodeRuns", proto::ListRequest::default()).await?;
+    let rows = html! { @for run in &all.runs { tr {
+        @for cell in run.cells() { td { (cell) } }
+        td {
+            details { summary { "Steps" } @for step in &run.steps { p { (step) } } }
+            @if run.status == "running" { (action(visit, &run.id, "Cancel", "CancelNodeRun")) }
+            @if run.status == "failed" { (action(visit, &run.id, "Dismiss", "CancelNodeRun")) }
+        }
+    } } };
+    let [update, drill] = ["update", "drill"].map(|id| Form::new(visit, id));
+    let of_update = html! {
+        p.question { "Each node in turn is drained, updated and rebooted." }
+        (update.tick("allow_stop", "Shut down machines that cannot move", false))
+    };
+    let drills = model::RunKind::ALL.into_iter().filter(|it| it.is_drill()).map(|it| (it.word(), it.word()));
+    let of_drill = html! {
+        p.question { "The fault is real. node-power costs the node's machines what they have not written." }
+        (drill.choice("kind", "Drill", "", drills)) (drill.text("nodes", "Node", "", "Only for agent-hang and node-power."))
+    };
+    let body = html! {
+        @if visit.is_operator() {
+            (update.folded("Update all nodes", of_update, "Start update", "StartNodeRun?kind=update&all=true"))
+            .danger { (drill.folded("Run a drill", of_drill, "Start drill", "StartNodeRun")) }
+        }
+        (table("runs", &["Id", "Kind", "Began", "Status", "Nodes", "State", "Actions"], rows))
+    };
+    Ok(Page::new("Updates and drills", body).watching("node-run").command("node runs"))
+}

@@ -1,0 +1,102 @@
+//! Asks the quorum, Ceph and a host what `model::downtime` needs to know.
+
+use std::time::Duration;
+
+use api::{error::ApiError, proto};
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use model::{
+    Node, NodeId, NodeState, State, StoragePoolId,
+    downtime::{CephAnswer, Findings, Voter},
+    level,
+};
+use raft::{MemberStatus, Role};
+use tokio::time::{sleep, timeout};
+
+use super::{
+    Core,
+    transfer::{self, Target},
+};
+
+/// A busy leader is this many entries ahead of a healthy follower.
+const LAG: u64 = 1_000;
+/// Hosts that are asked about one Ceph, and the time after which the next is asked too.
+const ASKED: usize = 3;
+const NEXT_AFTER: Duration = Duration::from_secs(4);
+const CEPH_PATIENCE: Duration = Duration::from_secs(20);
+const STEP_PATIENCE: Duration = Duration::from_secs(8);
+
+impl Core {
+    /// Asks the quorum, and with `node` each Ceph about that host.
+    pub async fn findings(&self, node: Option<NodeId>) -> Findings {
+        let asks = |state: &State| node.is_some() && state.knows(level::UNATTENDED);
+        let pools: Vec<_> =
+            self.replica.read(|state| state.storage_pools().values().filter(|_| asks(state)).map(|it| it.id).collect());
+        let mut pools =
+            join_all(pools.into_iter().map(|pool| async move { (pool, self.ask_ceph(pool, node, None).await) })).await;
+// A pool that is only being set up holds no host back.
+let is_used = |pool| self.replica.read(|state| state.volumes().values().any(|it| it.pool == pool));
+pools.retain(|(pool, answer)| answer.is_ok() || is_used(*pool));
+        let members = self.replica.survey().await.members;
+        let newest = members.iter().filter_map(|it| it.applied).max().unwrap_or(0);
+        let voter = |it: &MemberStatus| Voter {
+            id: it.id,
+            up_millis: it.up.map(|up| up.as_millis() as u64),
+            is_caught_up: it.up.is_some()
+                && it.findings.stalled_seconds.is_none()
+                && it.applied.is_some_and(|at| at + LAG >= newest),
+        };
+        Findings { voters: members.iter().filter(|it| it.role != Role::Learner).map(voter).collect(), pools }
+    }
+
+    /// Asks through hosts that reach the pool, first through the one that it is about.
+    pub async fn ask_ceph(
+        &self,
+        pool: StoragePoolId,
+        about: Option<NodeId>,
+        noout: Option<bool>,
+    ) -> Result<CephAnswer, String> {
+        let (targets, asked) = self.replica.read(|state| {
+            let others = state.nodes().values().filter(|it| Some(it.id) != about);
+            let all = about.and_then(|it| state.nodes().get(&it)).into_iter().chain(others);
+            let reach = all.filter(|it| it.state == NodeState::Up && state.reaches(it.id, pool));
+            let name = |node| state.surveys().get(&node)?.offer.machine.split_once('/').map(|it| it.0.to_owned());
+            let host = about
+                .and_then(|it| name(it).or_else(|| Some(state.nodes().get(&it)?.name.clone())))
+                .unwrap_or_default();
+            (
+                reach.take(ASKED).map(Target::from).collect::<Vec<_>>(),
+                proto::AskCephRequest { pool: state.pool_name(pool), host, noout },
+            )
+        });
+        let asked = &asked;
+        let ask = |(turn, target): (u32, Target)| async move {
+            sleep(NEXT_AFTER * turn).await;
+            let answer = timeout(CEPH_PATIENCE, transfer::node(self, &target)?.ask_ceph(asked.clone())).await;
+            Ok::<_, ApiError>(answer.map_err(|_| ApiError::timeout("Ceph gives no answer in time"))??.into_inner())
+        };
+        let (mut answers, mut why) = ((0..).zip(targets).map(ask).collect::<FuturesUnordered<_>>(), None);
+        while let Some(answer) = answers.next().await {
+            match answer {
+                Ok(proto::AskCephReply { degraded, has_daemons, refusal, takes_noout }) => {
+                    return Ok(CephAnswer { degraded, has_daemons, refusal, takes_noout });
+                }
+                Err(error) => why = why.or(Some(error.message)),
+            }
+        }
+        Err(why.unwrap_or_else(|| "no node reaches its Ceph".into()))
+    }
+
+    pub async fn run_step(
+        &self,
+        node: &Node,
+        run: u64,
+        step: &str,
+        millis: u64,
+    ) -> Result<proto::RunStepReply, ApiError> {
+        let asked = proto::RunStepRequest { run, step: step.into(), millis };
+        let answer = timeout(STEP_PATIENCE, transfer::node(self, &Target::from(node))?.take_run_step(asked)).await;
+        Ok(answer
+            .map_err(|_| ApiError::new("unavailable", format!("the agent of {} does not answer", node.name)))??
+            .into_inner())
+    }
+}

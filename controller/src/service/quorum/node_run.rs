@@ -1,0 +1,222 @@
+//! Takes hosts down: the check before a reboot or maintenance, and runs that update, reboot or drill.
+
+use api::{error::ApiError, proto, quantity::exact_duration_text};
+use model::{
+    Command, Node, NodeId, NodeRun, NodeState, Noun, Reply, RunKind, RunOrder, State, UpkeepCommand, Vm, level,
+    moment::moment_text, placement::Failed, plan::moves, setting,
+};
+
+use crate::{
+    core::caller::Caller,
+    service::{Service, call::Call, resolve},
+};
+
+/// A drill's fault outlasts the silence after which the quorum notices it by this much, so that the leader sees it.
+const NOTICED_MILLIS: u64 = 20_000;
+const MOST_HOLD_MILLIS: u64 = 10 * 60_000;
+/// Limit the machines that a run names as stuck, and the nodes that are searched for them at its start.
+const MOST_NAMED: usize = 100;
+const MOST_SEARCHED: usize = 100;
+
+impl Service {
+    /// Checks that a host may go down, and records that it does. Returns a warning, which is mostly empty.
+    pub(super) async fn go_down(&self, caller: &Caller, node: &Node, force: bool) -> Result<String, ApiError> {
+        let (is_shared, warning) =
+            if force { (true, String::new()) } else { self.may_go_down(node, ", or give --force").await? };
+        if self.core.replica.read(|state| state.knows(level::UNATTENDED)) {
+            let command = Command::Upkeep(UpkeepCommand::GoDown { node: node.id, is_shared, force });
+            self.core.propose_for(&caller.sender(), command).await?.applied?;
+        }
+        Ok(warning)
+    }
+
+/// Takes a downtime back. If that fails, it ends by its time limit.
+pub(super) async fn stay_up(&self, node: NodeId) {
+let _ = self.core.propose(model::Actor::System, Command::Upkeep(UpkeepCommand::StayUp { node })).await;
+}
+
+    async fn may_go_down(&self, node: &Node, otherwise: &str) -> Result<(bool, String), ApiError> {
+        let (findings, now) = (self.core.findings(Some(node.id)).await, self.core.replica.now());
+        let judged = self.core.replica.read(|state| {
+            let is_shared =
+                self.core.with_telemetry(|telemetry| findings.may_go_down(state, telemetry, node.id, now))?;
+            Ok((is_shared, findings.warning(state, node.id).unwrap_or_default().into()))
+        });
+        judged.map_err(|Failed { reason, remedy, .. }| {
+            ApiError::wrong_state(
+                "name",
+                "busy",
+                format!("{} may not go down now: {reason}; {remedy}{otherwise}", node.name),
+            )
+        })
+    }
+
+    pub(in crate::service) async fn run_start(
+        &self,
+        call: Call<proto::StartNodeRunRequest>,
+    ) -> Result<proto::NodeRun, ApiError> {
+        self.core.linearize().await?;
+        let leader = self.core.replica.leadership().leader;
+        let (order, first, is_repeat) = self.core.replica.read(|state| {
+            let (needs, at) = (level::UNATTENDED, state.quorum().level);
+            if at < needs {
+                return Err(crate::core::propose_error(raft::ProposeError::Level { needs, at }));
+            }
+            let order = order(state, &call.body, leader.and_then(|it| state.node_of(it)))?;
+            let first = order.nodes.first().and_then(|it| state.nodes().get(it)).cloned();
+            // `apply` then refuses it, or answers a request that comes again.
+            let is_repeat = state.node_runs().values().any(|run| {
+                run.ended_at.is_none() && run.order.kind == order.kind && (order.kind.is_drill() || run.order == order)
+            });
+            Ok((
+                order,
+                first.ok_or_else(|| ApiError::invalid("nodes must name a node, or all must be set").about("nodes"))?,
+                is_repeat,
+            ))
+        })?;
+        let warnings = if is_repeat { Vec::new() } else { self.obstacles(&order, &first, call.body.dry_run).await? };
+        if call.body.dry_run {
+            let run = self.core.replica.read(|state| view(state, 0, &NodeRun { order, ..NodeRun::default() }));
+            return Ok(proto::NodeRun { kind: run.kind, nodes: run.nodes, warnings, ..Default::default() });
+        }
+        let make = |_: &State, _: &Caller, _: &_| Ok(Command::Upkeep(UpkeepCommand::StartRun { order: order.clone() }));
+        let (_, index, reply) = self.change("StartNodeRun", &call, make).await?;
+        self.core.applied(index).await?;
+        let number = if let Reply::Version(number) = reply { number } else { index };
+        Ok(proto::NodeRun { warnings, ..self.core.replica.read(|state| one(state, &number.to_string()))? })
+    }
+
+    /// Refuses a run whose first host cannot begin. Returns what stands in its way later.
+    async fn obstacles(&self, order: &RunOrder, first: &Node, is_dry: bool) -> Result<Vec<String>, ApiError> {
+        let refusal = self.core.run_step(first, 0, order.kind.word(), 0).await?.failure;
+        if !refusal.is_empty() {
+            return Err(ApiError::new("precondition", format!("{}: {refusal}", first.name)));
+        }
+        let mut all = Vec::new();
+        if order.kind.is_drill() || (is_dry && !order.force) {
+            match self.may_go_down(first, "").await {
+                Ok((_, warning)) if warning.is_empty() => {}
+                Ok((_, warning)) if order.kind.is_drill() => return Err(ApiError::new("precondition", warning)),
+                Err(error) if !is_dry => return Err(error),
+                other => all.push(other.map_or_else(|error| error.message, |it| it.1)),
+            }
+        }
+        let searched = if order.kind.is_drill() {
+            0
+        } else if is_dry {
+            usize::MAX
+        } else {
+            MOST_SEARCHED
+        };
+        for node in order.nodes.iter().take(searched) {
+            let named = |(vm, why): (&Vm, String)| format!("{} '{}' cannot move: {why}", vm.id, vm.name);
+            let room = MOST_NAMED.saturating_sub(all.len());
+            self.core.replica.read(|state| {
+                self.core.with_telemetry(|it| {
+                    all.extend(moves::stuck_on(state, it, *node).into_iter().take(room).map(named))
+                })
+            });
+            tokio::task::yield_now().await;
+        }
+        Ok(all)
+    }
+
+    pub(in crate::service) async fn run_get(&self, call: Call<proto::NamedRef>) -> Result<proto::NodeRun, ApiError> {
+        self.core.read(call.body.stale.into(), |state| one(state, &call.body.name)).await?.0
+    }
+
+    pub(in crate::service) async fn run_cancel(&self, call: Call<proto::NamedRef>) -> Result<proto::NodeRun, ApiError> {
+        let make = |_: &State, caller: &Caller, body: &proto::NamedRef| {
+            caller.must_be_operator()?;
+            let run = body.name.parse().map_err(|_| resolve::missing(Noun::NodeRun, &body.name))?;
+            Ok(Command::Upkeep(UpkeepCommand::CancelRun { run }))
+        };
+        self.core.applied(self.change("CancelNodeRun", &call, make).await?.1).await?;
+        self.core.replica.read(|state| one(state, &call.body.name))
+    }
+
+    pub(in crate::service) async fn run_list(
+        &self,
+        call: Call<proto::ListRequest>,
+    ) -> Result<proto::ListNodeRunsReply, ApiError> {
+        let look =
+            |state: &State| state.node_runs().iter().rev().map(|(number, run)| view(state, *number, run)).collect();
+        let (runs, read_at) = self.core.read(call.body.consistency.unwrap_or_default().stale.into(), look).await?;
+        Ok(proto::ListNodeRunsReply { runs, next: String::new(), read_at: Some(read_at) })
+    }
+}
+
+pub(in crate::service) fn pin(state: &State, caller: &Caller, body: &proto::PinVmRequest) -> Result<Command, ApiError> {
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
+    Ok(Command::Upkeep(UpkeepCommand::Pin { vm, pinned: body.pinned() }))
+}
+
+fn order(state: &State, body: &proto::StartNodeRunRequest, leaders: Option<NodeId>) -> Result<RunOrder, ApiError> {
+    let kind = RunKind::ALL.into_iter().find(|it| it.word() == body.kind);
+    let kind = kind.ok_or_else(|| {
+        ApiError::must_be("kind", &body.kind, format!("one of {}", RunKind::ALL.map(RunKind::word).join(", ")))
+    })?;
+    let mut nodes =
+        body.nodes.iter().map(|name| Ok(resolve::node(state, name)?.id)).collect::<Result<Vec<_>, ApiError>>()?;
+    let (field, millis, most) = match kind.is_drill() {
+        true => ("hold_millis", body.hold_millis, MOST_HOLD_MILLIS),
+        false => ("grace_millis", body.grace_millis(), super::node::MOST_GRACE_MILLIS),
+    };
+    if millis > most {
+        return Err(ApiError::must_be(
+            field,
+            exact_duration_text(millis),
+            format!("0s to {}", exact_duration_text(most)),
+        ));
+    }
+    if !kind.is_drill() {
+        nodes.extend(
+            state
+                .nodes()
+                .values()
+                .filter(|it| body.all && it.state != NodeState::Joined && !it.maintenance)
+                .map(|it| it.id),
+        );
+        return Ok(RunOrder { kind, nodes, allow_stop: body.allow_stop, force: body.force, millis });
+    }
+    let node = match (kind, &nodes[..]) {
+        _ if body.all || body.force => Err(ApiError::invalid("a drill takes neither all nor force").about("kind")),
+        (RunKind::LeaderKill | RunKind::ControllerPartition, []) => leaders.ok_or_else(|| {
+            ApiError::new("precondition", "the leader runs on no node, and only a node's agent stages a fault")
+        }),
+        (RunKind::AgentHang | RunKind::NodePower, [node]) => Ok(*node),
+        _ => Err(ApiError::invalid(
+            "nodes must be one node for agent-hang and node-power; the other drills hit the leader",
+        )
+        .about("nodes")),
+    }?;
+    let millis = millis + NOTICED_MILLIS + state.setting(setting::NODE_SILENCE).min(MOST_HOLD_MILLIS);
+    Ok(RunOrder { kind, nodes: vec![node], millis, ..RunOrder::default() })
+}
+
+fn one(state: &State, name: &str) -> Result<proto::NodeRun, ApiError> {
+    let found = name.parse().ok().and_then(|number: u64| Some(view(state, number, state.node_runs().get(&number)?)));
+    found.ok_or_else(|| resolve::missing(Noun::NodeRun, name))
+}
+
+fn view(state: &State, number: u64, run: &NodeRun) -> proto::NodeRun {
+    proto::NodeRun {
+        id: number.to_string(),
+        kind: run.order.kind.word().into(),
+        status: run.status().into(),
+        nodes: run
+            .order
+            .nodes
+            .iter()
+            .map(|id| state.nodes().get(id).map_or_else(|| id.to_string(), |it| it.name.clone()))
+            .collect(),
+        done: run.done,
+        stage: run.node().map_or("", |_| run.stage.word()).into(),
+        waits_for: run.waits_for.clone(),
+        failure: run.failure.clone(),
+        began_at_millis: run.began_at.0,
+        ended_at_millis: run.ended_at.unwrap_or_default().0,
+        steps: run.steps.iter().map(|(at, step)| format!("{} {step}", moment_text(at.0))).collect(),
+        warnings: Vec::new(),
+    }
+}

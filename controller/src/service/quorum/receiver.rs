@@ -1,0 +1,236 @@
+//! Receivers of alerts. No refusal here quotes a URL or a password.
+
+use api::{error::ApiError, proto};
+use futures::future::join_all;
+use model::{AlertCommand, Command, Digest, Noun, OPERATORS, Receiver, ReceiverKey, ReceiverKind, Right, State};
+use tokio::time::timeout;
+
+use crate::{
+    core::{
+        caller::Caller,
+        deliver::{Destination, TEST_PATIENCE, mail, web},
+        https,
+    },
+    service::{Service, call::Call, resolve},
+};
+
+const MOST_ADDRESSES: usize = 20;
+
+impl Service {
+    pub(in crate::service) async fn receiver_create(
+        &self,
+        call: Call<proto::CreateReceiverRequest>,
+    ) -> Result<proto::Receiver, ApiError> {
+        let body = &call.body;
+        let key =
+            self.core.read(false.into(), |state| key(state, &call.caller, &body.of_tenant, &body.name)).await?.0?;
+        let (mut receiver, destination) = checked(body, key.0 == OPERATORS)?;
+        receiver.sealed = self.core.seal(&serde_json::to_vec(&destination).unwrap_or_default()).await?;
+        let code = (key.0 != OPERATORS && receiver.kind == ReceiverKind::Mail)
+            .then(|| format!("{:012x}", api::client::new_request_id().0 & 0xffff_ffff_ffff));
+        receiver.unconfirmed = code.as_ref().map(|code| Digest::of(code.as_bytes()));
+        if code.is_some() {
+            self.may_send(&call.caller)?;
+        }
+        let make = |state: &State, _: &Caller, _: &_| {
+            if code.is_some() && !state.receivers_of(OPERATORS).any(|(_, it)| it.for_tenants) {
+                return Err(
+                    ApiError::invalid("mail needs a server, and the operators have set none for tenants").about("mail")
+                );
+            }
+            Ok(Command::Alert(AlertCommand::CreateReceiver {
+                key: key.clone(),
+                receiver: receiver.clone(),
+                replace: body.replace,
+            }))
+        };
+        self.core.applied(self.change("CreateReceiver", &call, make).await?.1).await?;
+        let mut shown = self.core.replica.read(|state| one(state, &key))?;
+        // A repeated request has kept the first one's code.
+        if let Some(code) =
+            code.filter(|_| self.core.replica.read(|state| state.receivers().get(&key) == Some(&receiver)))
+        {
+            let note = self
+                .core
+                .note_of("confirm", format!("To get alerts here, run: trefoil receiver confirm {} {code}", key.1));
+            let sent = self.core.deliver(&key, &format!("confirm-{}", note.at.0), &note, TEST_PATIENCE).await;
+            shown.failure = sent.err().map(|why| format!("its code was not sent: {why}")).unwrap_or_default();
+        }
+        Ok(shown)
+    }
+
+    pub(in crate::service) async fn receiver_confirm(
+        &self,
+        call: Call<proto::ConfirmReceiverRequest>,
+    ) -> Result<proto::Receiver, ApiError> {
+        let key = |state: &State| key(state, &call.caller, &call.body.of_tenant, &call.body.name);
+        let code = Digest::of(call.body.code.trim().as_bytes());
+        let make = |state: &State, _: &Caller, _: &_| {
+            Ok(Command::Alert(AlertCommand::ConfirmReceiver { key: key(state)?, code }))
+        };
+        self.core.applied(self.change("ConfirmReceiver", &call, make).await?.1).await?;
+        self.core.replica.read(|state| one(state, &key(state)?))
+    }
+
+    pub(in crate::service) async fn receiver_test(
+        &self,
+        call: Call<proto::ReceiverRef>,
+    ) -> Result<proto::TestReceiverReply, ApiError> {
+        let Call { caller, body, .. } = &call;
+        self.core.must_be_real()?;
+        self.core.linearize_if_possible().await?;
+        let key = self.core.replica.read(|state| key(state, caller, &body.of_tenant, &body.name))?;
+        if self.core.replica.read(|state| one(state, &key))?.status == "unconfirmed" {
+            return Err(ApiError::new("precondition", "its address is not confirmed: the first mail has the command"));
+        }
+        self.may_send(caller)?;
+        let ask = |other: model::Controller| async move {
+            let asked =
+                async { Ok::<_, ApiError>(self.core.peer(&other)?.try_receiver(body.clone()).await?.into_inner()) };
+            match timeout(TEST_PATIENCE + TEST_PATIENCE / 8, asked).await {
+                Ok(Ok(reply)) => Ok(reply.answers.concat()),
+                Ok(Err(error)) if error.code == "failed" => Err(error.message),
+                Ok(Err(_)) | Err(_) => Err(format!("{} does not answer", other.id)),
+            }
+        };
+        let others = if key.0 == OPERATORS { self.core.others() } else { Vec::new() };
+        let (own, mut all) = tokio::join!(self.core.test_receiver(&key), join_all(others.into_iter().map(ask)));
+        all.push(own);
+        all.sort();
+        let has_failed = all.iter().any(Result::is_err);
+        let answers: Vec<String> = all.into_iter().map(|it| it.unwrap_or_else(|why| why)).collect();
+        if has_failed {
+            Err(ApiError::new("precondition", answers.join("; ")))
+        } else {
+            Ok(proto::TestReceiverReply { answers })
+        }
+    }
+
+    /// Keeps a tenant from flooding somebody through the cloud.
+    fn may_send(&self, caller: &Caller) -> Result<(), ApiError> {
+        let may = caller.sees_all() || self.core.guest_calls.take(format!("messages of {}", caller.share()), 1).is_ok();
+        may.then_some(()).ok_or_else(|| ApiError::overloaded("a tenant sends one test or code a second"))
+    }
+
+    pub(in crate::service) async fn receiver_list(
+        &self,
+        call: Call<proto::ListRequest>,
+    ) -> Result<proto::ListReceiversReply, ApiError> {
+        let look = |state: &State| {
+            state
+                .receivers()
+                .iter()
+                .filter(|(key, _)| call.caller.role.sees(key.0))
+                .flat_map(|(key, _)| one(state, key))
+                .collect()
+        };
+        let (receivers, read_at) = self.core.read(call.body.consistency.unwrap_or_default().stale.into(), look).await?;
+        Ok(proto::ListReceiversReply { receivers, next: String::new(), read_at: Some(read_at) })
+    }
+}
+
+pub(in crate::service) fn delete(
+    state: &State,
+    caller: &Caller,
+    body: &proto::ReceiverRef,
+) -> Result<Command, ApiError> {
+    Ok(Command::Alert(AlertCommand::DeleteReceiver { key: key(state, caller, &body.of_tenant, &body.name)? }))
+}
+
+fn key(state: &State, caller: &Caller, tenant: &str, name: &str) -> Result<ReceiverKey, ApiError> {
+    if caller.role.right() < Right::Admin {
+        return Err(ApiError::forbidden("only operators and a tenant's admins manage receivers"));
+    }
+    let audience =
+        if tenant.is_empty() && caller.sees_all() { OPERATORS } else { resolve::tenant(state, caller, tenant)?.id };
+    Ok((audience, name.into()))
+}
+
+fn checked(body: &proto::CreateReceiverRequest, is_of_operators: bool) -> Result<(Receiver, Destination), ApiError> {
+    use ReceiverKind as K;
+    let refusal = |field: &str, what: &str| ApiError::invalid(format!("{field} {what}")).about(field);
+    let all = [
+        (K::Mail, &body.mail.join(", ")),
+        (K::Webhook, &body.webhook),
+        (K::Alertmanager, &body.alertmanager),
+        (K::Ping, &body.ping),
+    ];
+    let [(kind, given)] = all.into_iter().filter(|(_, given)| !given.is_empty()).collect::<Vec<_>>()[..] else {
+        return Err(refusal("mail", "or one of webhook, alertmanager and ping must be given, and only one"));
+    };
+    let has_server = kind == K::Mail && is_of_operators;
+    let of_server = [("smtp", &body.smtp), ("password", &body.password), ("sender", &body.sender)];
+    if let Some(field) = of_server
+        .iter()
+        .find(|it| !it.1.is_empty())
+        .map(|it| it.0)
+        .or(body.for_tenants.then_some("for_tenants"))
+        .filter(|_| !has_server)
+    {
+        return Err(refusal(field, "is only for the operators' mail"));
+    }
+    if !body.secret.is_empty() && (kind != K::Webhook || web::signing_key(&body.secret).is_none()) {
+        return Err(refusal("secret", "is for a webhook, and must be whsec_ with at least 24 bytes in base64"));
+    }
+    if !body.ca_pem.is_empty() && https::in_pem(&body.ca_pem).is_empty() {
+        return Err(refusal("ca_pem", "has no certificate in the form PEM"));
+    }
+    let mut to = Destination {
+        secret: format!("{}{}", body.secret, body.password),
+        ca_pem: body.ca_pem.clone(),
+        ..Destination::default()
+    };
+    let shown = if kind == K::Mail {
+        let most = if is_of_operators { MOST_ADDRESSES } else { 1 };
+        if body.mail.len() > most || given.len() > 254 * most {
+            return Err(refusal("mail", &format!("must have at most {most} of the addresses")));
+        }
+        let address = |field, text: &str| match text.trim().parse::<lettre::message::Mailbox>() {
+            Ok(_) if !text.trim().contains(char::is_control) => Ok(text.trim().to_owned()),
+            _ => Err(ApiError::must_be(field, text, "an address such as ops@example.org")),
+        };
+        to.to = body.mail.iter().map(|it| address("mail", it)).collect::<Result<_, _>>()?;
+        to.sender = resolve::given(&body.sender, |it| address("sender", it))?.unwrap_or_else(|| to.to[0].clone());
+        to.url = body.smtp.trim().into();
+        if has_server {
+            mail::transport(&to).map_err(|why| ApiError::invalid(why.to_string()).about("smtp"))?;
+        }
+        to.to.join(", ")
+    } else {
+        let url = web::url(given).ok_or_else(|| refusal(&kind.to_string(), "must begin with https:// or http://"))?;
+        to.url = url.to_string();
+        url.origin().ascii_serialization()
+    };
+    Ok((
+        Receiver {
+            kind,
+            shown,
+            only_critical: body.only_critical,
+            for_tenants: body.for_tenants,
+            ..Receiver::default()
+        },
+        to,
+    ))
+}
+
+fn one(state: &State, key: &ReceiverKey) -> Result<proto::Receiver, ApiError> {
+    let unknown = || resolve::unknown(Noun::Receiver, &key.1, state.receivers_of(key.0).map(|it| it.0.clone()));
+    let row = state.receivers().get(key).ok_or_else(unknown)?;
+    let status = match row.unconfirmed {
+        Some(_) => "unconfirmed",
+        None if row.failure.is_empty() => "ok",
+        None => "failing",
+    };
+    Ok(proto::Receiver {
+        name: key.1.clone(),
+        tenant: state.customer(key.0).cloned().unwrap_or_default(),
+        kind: row.kind.to_string(),
+        to: row.shown.clone(),
+        only_critical: row.only_critical,
+        for_tenants: row.for_tenants,
+        status: status.into(),
+        failure: row.failure.clone(),
+        waiting: state.messages_for(key).count() as u32,
+        delivered_at_millis: row.delivered_at.unwrap_or_default().0,
+    })
+}

@@ -1,0 +1,74 @@
+//! The order, bounds and text of a message.
+
+use std::fmt::Write;
+
+use super::KINDS;
+use crate::{Message, Notice, moment::moment_text};
+
+/// Limits each list of a message. It is more than the machines of a host.
+const MOST_NOTICES: usize = 256;
+/// Limits the notices of one kind that the text spells out.
+const MOST_SPELLED: usize = 10;
+
+impl Message {
+    /// Puts critical notices first, and causes before their effects. Cuts the rest.
+    #[must_use]
+    pub fn ordered(mut self) -> Self {
+        for list in [&mut self.firing, &mut self.resolved] {
+            let place = |it: &Notice| KINDS.iter().position(|kind| *kind == it.kind).unwrap_or(KINDS.len());
+            list.sort_by_cached_key(|it| (!it.is_critical(), place(it), it.kind.clone()));
+            self.more += list.len().saturating_sub(MOST_NOTICES) as u64;
+            list.truncate(MOST_NOTICES);
+        }
+        self
+    }
+
+    /// Takes an earlier message in. What has come back since is no longer resolved.
+    pub(crate) fn after(mut self, mut earlier: Self) -> Self {
+        let again: std::collections::BTreeSet<String> = self.firing.iter().map(Notice::key).collect();
+        for (own, list) in [(&mut self.firing, &mut earlier.firing), (&mut self.resolved, &mut earlier.resolved)] {
+            own.extend(list.drain(..).filter(|it| !again.contains(&it.key())));
+        }
+        Self { more: self.more + earlier.more, ..self }.ordered()
+    }
+
+    pub fn is_critical(&self) -> bool {
+        self.firing.iter().any(Notice::is_critical)
+    }
+
+    pub fn status(&self) -> &'static str {
+        match self.firing.first() {
+            None => "resolved",
+            Some(_) if self.is_critical() => "critical",
+            Some(first) if KINDS.contains(&&*first.kind) => "warning",
+            Some(_) => "info",
+        }
+    }
+
+    /// Returns one line, for a mail's subject.
+    pub fn title(&self) -> String {
+        let list = if self.firing.is_empty() { &self.resolved } else { &self.firing };
+        let first: String = list.first().map_or("", |it| &it.what).chars().take(120).collect();
+        let others = list.len().saturating_sub(1) as u64 + self.more;
+        let rest = if others == 0 { String::new() } else { format!(" (and {others} more)") };
+        format!("[Trefoil] {}: {}{rest}", self.status(), first.replace(char::is_control, " "))
+    }
+
+    pub fn text(&self) -> String {
+        let mut text = String::new();
+        for (list, is_open) in [(&self.firing, true), (&self.resolved, false)] {
+            for alike in list.chunk_by(|one, other| one.kind == other.kind) {
+                let _ =
+                    writeln!(text, "{}{} ({})", if is_open { "" } else { "Resolved: " }, alike[0].kind, alike.len());
+                for same in alike[..alike.len().min(MOST_SPELLED)].chunk_by(|one, other| one.remedy == other.remedy) {
+                    let remedy = Some(&same[0].remedy).filter(|it| is_open && !it.is_empty());
+                    for line in same.iter().map(|it| &it.what).chain(remedy) {
+                        let _ = writeln!(text, "  {}", line.replace(char::is_control, " "));
+                    }
+                }
+                text.push('\n');
+            }
+        }
+        text + &format!("As of {}. 'trefoil alert list' shows all that is open now.\n", moment_text(self.at.0))
+    }
+}

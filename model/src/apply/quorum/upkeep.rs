@@ -1,0 +1,197 @@
+//! Downtimes, the stages of runs, and moves by load.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    Cause, Downtime, NodeId, NodeRun, Notice, Noun, OPERATORS, Rejection, Reply, RunNews, RunOrder, RunStage, State,
+    Status, UpkeepCommand, Vm, VmId,
+    apply::{Applied, EntryContext, check},
+    quantity::duration_text,
+};
+
+impl State {
+    pub(in crate::apply) fn apply_upkeep(&mut self, m: EntryContext, command: &UpkeepCommand) -> Applied {
+        use UpkeepCommand as C;
+        match command {
+            C::GoDown { node, is_shared, force } => self.go_down(m, *node, (*is_shared, *force), None)?,
+            C::StayUp { node } => self.stay_up(*node),
+            C::StartRun { order } => return self.start_run(m, order),
+            C::CancelRun { run: number } => {
+                let mut run = NodeRun { is_dismissed: true, ..self.node_run(*number)? };
+                if run.ended_at.is_none() && run.failure.is_empty() {
+                    run.failure = "an operator has cancelled it".into();
+                    // A host that is going down is waited for.
+                    if !matches!(run.stage, RunStage::Reboot | RunStage::Fault) {
+                        (run.stage, run.stage_since) = (RunStage::Release, m.now);
+                    }
+                }
+                self.node_runs.put(*number, run);
+            }
+            C::AdvanceRun { run: number, node, stage, news } => {
+                let run = self.node_run(*number)?;
+                if (run.node(), run.stage) != (Some(*node), *stage) {
+                    return Err(Rejection::Stale(format!("run {number} has left that stage")));
+                }
+                let run = self.advance_run(m, (*number, run), *node, news)?;
+                self.node_runs.put(*number, run);
+            }
+            C::LocateController { controller, node } => drop(self.controller_nodes.put(*controller, *node)),
+            C::NoteCeph { pool, degraded } => {
+                self.storage_pools.update(pool, |it| it.degraded.clone_from(degraded));
+            }
+            C::SetRebalance { mode } => self.cluster_mut(|cluster| cluster.rebalance = *mode),
+            C::Pin { vm, pinned } => {
+                self.put_vm(Vm { pinned: *pinned, ..self.owned_vm(m, *vm)?.clone() });
+                return Ok(Reply::Vm(*vm));
+            }
+            C::MoveByLoad { vm, to, why } => self.move_by_load(m, *vm, *to, why)?,
+        }
+        Ok(Reply::Done)
+    }
+
+    fn node_run(&self, number: u64) -> Result<NodeRun, Rejection> {
+        self.node_runs.get(&number).cloned().ok_or_else(|| check::missing(Noun::NodeRun, number))
+    }
+
+    fn go_down(
+        &mut self,
+        m: EntryContext,
+        node: NodeId,
+        (is_shared, force): (bool, bool),
+        run: Option<u64>,
+    ) -> Result<(), Rejection> {
+        let incarnation = self.nodes.get(&node).ok_or_else(|| check::missing(Noun::Node, node))?.incarnation;
+        if let Some(other) = self.other_downtime(node, m.now).filter(|_| is_shared && !force) {
+            return Err(Cause::Busy.refusal(format!("{} is down as planned; wait until it is back", other.name)));
+        }
+        let run = run.or(self.downtimes.get(&node).and_then(|it| it.run));
+        self.downtimes.put(node, Downtime { since: m.now, incarnation, is_shared, run });
+        Ok(())
+    }
+
+    /// Ends a downtime that belongs to no run.
+    pub(in crate::apply) fn stay_up(&mut self, node: NodeId) {
+        if self.downtimes.get(&node).is_some_and(|it| it.run.is_none()) {
+            self.end_downtime(node);
+        }
+    }
+
+    fn start_run(&mut self, m: EntryContext, order: &RunOrder) -> Applied {
+        let nodes: BTreeSet<&NodeId> = order.nodes.iter().filter(|node| self.nodes.contains(node)).collect();
+        if nodes.is_empty() || nodes.len() != order.nodes.len() {
+            return Err(check::invalid("nodes", order.nodes.len(), "one node or more, each once"));
+        }
+        let (ended, open): (Vec<_>, Vec<_>) = self.node_runs.iter().partition(|(_, run)| run.ended_at.is_some());
+        check::between("runs", open.len() as u64 + 1, 0, NodeRun::MOST as u64)?;
+        let has_one = |run: &NodeRun| run.order.nodes[run.done as usize..].iter().any(|node| nodes.contains(node));
+        if let Some((number, run)) = open.iter().find(|(_, run)| order.kind.is_drill() || has_one(run)) {
+            let kind = run.order.kind.word();
+            return Err(
+                Cause::Busy.refusal(format!("run {number} ({kind}) is under way; 'trefoil node runs' shows it"))
+            );
+        }
+        let ended: Vec<(u64, bool)> =
+            ended.iter().map(|(number, run)| (**number, run.order.kind == order.kind && has_one(run))).collect();
+        for (age, (number, is_repeated)) in ended.into_iter().rev().enumerate() {
+            if age >= NodeRun::MOST {
+                self.remove_run(number);
+            } else if is_repeated {
+                self.node_runs.update(&number, |run| run.is_dismissed = true);
+            }
+        }
+        let (stage, order) = (order.kind.stages()[0], order.clone());
+        self.node_runs
+            .put(m.index, NodeRun { order, began_at: m.now, stage, stage_since: m.now, ..NodeRun::default() });
+        Ok(Reply::Version(m.index))
+    }
+
+    fn advance_run(
+        &mut self,
+        m: EntryContext,
+        (number, mut run): (u64, NodeRun),
+        node: NodeId,
+        news: &RunNews,
+    ) -> Result<NodeRun, Rejection> {
+        let (name, stage, took) =
+            (self.node_name(node), run.stage.word(), duration_text(m.now.millis_since(run.stage_since)));
+        let mut step = format!("{name}: {stage} took {took}");
+        let mut next = run.order.kind.stages().iter().copied().skip_while(|it| *it != run.stage).nth(1);
+        match news {
+            RunNews::Waits(why) => return Ok(NodeRun { waits_for: why.clone(), ..run }),
+            RunNews::Effect(what) => {
+                run.steps.push((m.now, format!("{name}: after {took}, {what}")));
+                return Ok(NodeRun { effect_at: Some(m.now), ..run });
+            }
+            RunNews::Claimed { is_shared, noout } => {
+                self.go_down(m, node, (*is_shared, run.order.force), Some(number))?;
+                run.noout.clone_from(noout);
+                run.running =
+                    self.vms_on_node(node).filter(|vm| vm.status() == Status::Running).map(|vm| vm.id).collect();
+            }
+            RunNews::Failed(why) => {
+                step = format!("{name}: {stage} failed: {why}");
+                run.failure = if run.failure.is_empty() { step.clone() } else { format!("{}; {step}", run.failure) };
+                (next, run.is_dismissed) = (next.and(Some(RunStage::Release)), false);
+            }
+            RunNews::Done => {}
+        }
+        run.steps.push((m.now, step));
+        run.steps.drain(..run.steps.len().saturating_sub(NodeRun::MOST_STEPS));
+        match next {
+            Some(RunStage::Drain) => {
+                run.former_cordon = self.nodes.get(&node).map(|it| (it.cordoned, it.draining));
+                self.drain_node(node)?;
+            }
+            Some(_) => {}
+            None => self.release_node(m, number, &mut run, node),
+        }
+        Ok(NodeRun {
+            stage: next.unwrap_or(run.order.kind.stages()[0]),
+            stage_since: m.now,
+            waits_for: String::new(),
+            ..run
+        })
+    }
+
+    fn release_node(&mut self, m: EntryContext, number: u64, run: &mut NodeRun, node: NodeId) {
+        if let Some(former) = run.former_cordon.take() {
+            self.unsettle_volumes_on(node);
+            self.nodes.update(&node, |it| (it.cordoned, it.draining) = former);
+        }
+        if self.downtimes.get(&node).is_some_and(|it| it.run == Some(number)) {
+            self.end_downtime(node);
+        }
+        (run.noout, run.running) = Default::default();
+        run.done += u32::from(run.failure.is_empty());
+        if run.failure.is_empty() && run.node().is_some() {
+            return;
+        }
+        run.ended_at = Some(m.now);
+        let (word, status) = (run.order.kind.word(), run.status());
+        let (kind, what) = match run.order.kind.is_drill() {
+            true => {
+                let steps: Vec<&str> = run.steps.iter().map(|(_, step)| &**step).collect();
+                ("drill-report", format!("Drill {word}: {status}. {}.", steps.join("; ")))
+            }
+            false if run.failure.is_empty() => {
+                ("run-done", format!("The {word} is done, on {} of the nodes.", run.done))
+            }
+            false => return,
+        };
+        self.announce(OPERATORS, Notice { kind: kind.into(), id: number.to_string(), what, ..Notice::default() });
+    }
+
+    fn move_by_load(&mut self, m: EntryContext, id: VmId, to: NodeId, why: &str) -> Result<(), Rejection> {
+        let vm = self.vms.get(&id).ok_or_else(|| check::missing(Noun::Vm, id))?;
+        let hosts = [self.may_leave(vm)?.node, to];
+        if !self.moves_by_load() || !vm.may_follow_load(m.now) || !hosts.iter().all(|it| self.has_settled(*it, m.now)) {
+            return Err(Rejection::Stale(format!("{id} may not be moved by load now")));
+        }
+        self.begin_migration(m, id, to)?;
+        self.vms.update(&id, |vm| vm.moved_by_load = Some(Box::new((m.now, why.into()))));
+        for node in hosts {
+            self.load_moves.put(node, (m.now, id));
+        }
+        Ok(())
+    }
+}

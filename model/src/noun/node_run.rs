@@ -1,0 +1,225 @@
+//! Work that takes hosts down one by one: updates, reboots and drills. It is a row, so it outlasts its terminal and the leader.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{ControllerId, NodeId, StoragePoolId, Timestamp, VmId};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RunKind {
+    #[default]
+    Update,
+    Reboot,
+    LeaderKill,
+    ControllerPartition,
+    AgentHang,
+    NodePower,
+}
+
+impl RunKind {
+    pub const ALL: [Self; 6] =
+        [Self::Update, Self::Reboot, Self::LeaderKill, Self::ControllerPartition, Self::AgentHang, Self::NodePower];
+
+    pub fn word(self) -> &'static str {
+        ["update", "reboot", "leader-kill", "controller-partition", "agent-hang", "node-power"][self as usize]
+    }
+
+    pub fn is_drill(self) -> bool {
+        !matches!(self, Self::Update | Self::Reboot)
+    }
+
+    /// Lists what is done with each host.
+    pub fn stages(self) -> &'static [RunStage] {
+        use RunStage as S;
+        match self {
+            Self::Update => &[S::Check, S::Drain, S::Claim, S::Update, S::Recheck, S::Reboot, S::Return, S::Release],
+            Self::Reboot => &[S::Check, S::Drain, S::Claim, S::Reboot, S::Return, S::Release],
+            _ => &[S::Claim, S::Fault, S::Return, S::Release],
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RunStage {
+    /// Waits until the host may go down.
+    #[default]
+    Check,
+    Drain,
+    /// Checks again, and records the downtime, so that no other host goes too.
+    Claim,
+    Update,
+    /// Checks again, because the update took minutes.
+    Recheck,
+    Reboot,
+    Fault,
+    /// Waits for the host, its controller, its machines and Ceph.
+    Return,
+    /// Undoes the flag and the cordon that the run has set.
+    Release,
+}
+
+impl RunStage {
+    pub fn word(self) -> &'static str {
+        ["check", "drain", "claim", "update", "recheck", "reboot", "fault", "return", "release"][self as usize]
+    }
+
+    /// Limits the stage. A drain that advances has no limit.
+    pub fn limit_millis(self) -> u64 {
+        60_000
+            * match self {
+                Self::Check | Self::Claim | Self::Recheck | Self::Release => 10,
+                Self::Fault => 30,
+                Self::Update | Self::Reboot | Self::Return => 90,
+                Self::Drain => return u64::MAX,
+            }
+    }
+}
+
+/// What an operator asks for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunOrder {
+    pub kind: RunKind,
+    pub nodes: Vec<NodeId>,
+    /// Machines that cannot move are shut down with their host.
+    pub allow_stop: bool,
+    /// Skips the check whether a host may go down.
+    pub force: bool,
+    /// The time that machines get to shut down, or for which a drill's fault lasts.
+    pub millis: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeRun {
+    pub order: RunOrder,
+    pub began_at: Timestamp,
+    pub ended_at: Option<Timestamp>,
+    /// Counts the hosts that are done.
+    pub done: u32,
+    pub stage: RunStage,
+    pub stage_since: Timestamp,
+    /// What the stage waits for.
+    pub waits_for: String,
+    /// Why the run stops. It still releases its host.
+    pub failure: String,
+    /// A person knows of the failure, so it is no alert.
+    pub is_dismissed: bool,
+    /// The present host's `cordoned` and `draining` before the run changed them.
+    pub former_cordon: Option<(bool, bool)>,
+    /// The pools in whose Ceph the run sets `noout` for the present host.
+    pub noout: Vec<StoragePoolId>,
+    /// The machines that ran on it when it was claimed.
+    pub running: Vec<VmId>,
+    /// When a drill's fault showed its effect.
+    pub effect_at: Option<Timestamp>,
+    /// The last steps, oldest first.
+    pub steps: Vec<(Timestamp, String)>,
+}
+
+impl NodeRun {
+    /// Limits the runs that are under way, and those that are kept afterwards.
+    pub const MOST: usize = 32;
+    pub(crate) const MOST_STEPS: usize = 40;
+
+    /// Returns the host that it is at; `None` once it has ended.
+    pub fn node(&self) -> Option<NodeId> {
+        self.order.nodes.get(self.done as usize).copied().filter(|_| self.ended_at.is_none())
+    }
+
+    pub fn status(&self) -> &'static str {
+        match self.order.kind.is_drill() {
+            _ if self.ended_at.is_none() => "running",
+            _ if !self.failure.is_empty() => "failed",
+            true if self.effect_at.is_none() => "unknown",
+            true => "passed",
+            false => "done",
+        }
+    }
+}
+
+/// A host has passed the check, and is going down or coming back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Downtime {
+    pub since: Timestamp,
+    pub incarnation: u64,
+    /// It has a part of something that needs its other parts meanwhile: the quorum, a Ceph, or a pair of directors.
+    pub is_shared: bool,
+    /// The run that ends it. Without one, the host's next session does.
+    pub run: Option<u64>,
+}
+
+/// What the leader has found about a run's stage.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RunNews {
+    Done,
+    Claimed { is_shared: bool, noout: Vec<StoragePoolId> },
+    Effect(String),
+    Waits(String),
+    Failed(String),
+}
+
+/// Whether load moves machines.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Rebalance {
+    #[default]
+    Advise,
+    Off,
+    Auto,
+}
+
+impl Rebalance {
+    pub const ALL: [Self; 3] = [Self::Advise, Self::Off, Self::Auto];
+
+    pub fn word(self) -> &'static str {
+        ["advise", "off", "auto"][self as usize]
+    }
+}
+
+/// The upkeep of hosts: downtimes, runs, and moves by load.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum UpkeepCommand {
+    /// Record that a host goes down. Refused while another host with shared parts does, unless forced.
+    GoDown {
+        node: NodeId,
+        is_shared: bool,
+        force: bool,
+    },
+    /// Take that back, because the host has refused.
+    StayUp {
+        node: NodeId,
+    },
+    StartRun {
+        order: RunOrder,
+    },
+    /// Stop a run after it has released its host, or dismiss its failure.
+    CancelRun {
+        run: u64,
+    },
+    AdvanceRun {
+        run: u64,
+        node: NodeId,
+        stage: RunStage,
+        news: RunNews,
+    },
+    /// Record the host that a controller runs on.
+    LocateController {
+        controller: ControllerId,
+        node: NodeId,
+    },
+    /// Record what a pool's Ceph lacks; empty if nothing.
+    NoteCeph {
+        pool: StoragePoolId,
+        degraded: String,
+    },
+    SetRebalance {
+        mode: Rebalance,
+    },
+    /// Keep a VM from being moved by load, or allow that again.
+    Pin {
+        vm: VmId,
+        pinned: bool,
+    },
+    MoveByLoad {
+        vm: VmId,
+        to: NodeId,
+        why: String,
+    },
+}

@@ -1,0 +1,189 @@
+//! Tests when alerts are told, when a host may go down, and when load moves a machine. The log's index is the time in seconds.
+
+use model::{
+    alert::{Alert, Open, Tracker},
+    downtime::{CephAnswer, Findings},
+    telemetry::{Metric, NodeStatus, Sample, VmStatus},
+};
+
+use super::{hardware::create, *};
+
+const HOUR: u64 = 3600;
+
+fn cloud() -> Cloud {
+    let mut cloud = Cloud::offering(&["Nehalem"; 3]);
+    cloud.done(Command::Cloud(CloudCommand::RaiseLevel { level: level::UNATTENDED }));
+    let (key, receiver) = ((OPERATORS, "ops".into()), Receiver::default());
+    cloud.done(Command::Alert(AlertCommand::CreateReceiver { key, receiver, replace: false }));
+    cloud
+}
+
+/// Returns the messages about the alerts that are open at each second.
+fn told(seconds: u64, kind: &'static str, id_at: impl Fn(u64) -> Option<u64>) -> Vec<Message> {
+    let (mut cloud, mut tracker) = (cloud(), Tracker::default());
+    for second in (0..seconds).step_by(5) {
+        let mut open = Open::default();
+        id_at(second).into_iter().for_each(|id| {
+            open.add(
+                OPERATORS,
+                Alert { id: id.to_string(), ..Alert::new(kind, format!("For {second} s\r\nBcc: x"), "") },
+            )
+        });
+        cloud.index = 100 + second;
+        tracker
+            .plan(&cloud.state, open, Timestamp(cloud.index * 1000))
+            .into_iter()
+            .for_each(|it| cloud.done(Command::Alert(it)));
+    }
+    cloud.state.messages().values().cloned().collect()
+}
+
+#[test]
+fn an_alert_is_told_once_a_day_however_it_flaps() {
+    let statuses = |all: Vec<Message>| all.iter().map(Message::status).collect::<Vec<_>>();
+    let flaps = |second| (second < HOUR && second % 40 < 20).then_some(1);
+    assert_eq!(statuses(told(2 * HOUR, "node-lost", flaps)), ["critical", "resolved"]);
+    assert_eq!(statuses(told(2 * HOUR, "node-silent", flaps)), ["warning", "resolved"]);
+    assert_eq!(told(HOUR, "node-silent", |second| (second < 100).then_some(1)), []);
+    let daily = told(49 * HOUR, "node-lost", |_| Some(1));
+    assert!(daily.len() == 3 && !daily[0].title().contains('\n'));
+}
+
+#[test]
+fn messages_that_wait_are_folded_and_none_is_lost() {
+    let all = told(150 * 20, "node-lost", |second| Some(second / 20));
+    assert_eq!((all.len(), all.iter().map(|it| it.firing.len()).sum()), (Receiver::MOST_WAITING, 150));
+}
+
+#[test]
+fn of_two_hosts_that_pass_the_check_together_only_one_goes_down() {
+    let mut cloud = cloud();
+    let findings = Findings {
+        voters: vec![],
+        pools: vec![(StoragePoolId(1), Ok(CephAnswer { has_daemons: true, ..Default::default() }))],
+    };
+    let check = |cloud: &Cloud| {
+        findings.may_go_down(&cloud.state, &Telemetry::default(), NodeId(2), cloud.state.now()).map_err(|it| it.check)
+    };
+    let go = |node, is_shared| Command::Upkeep(UpkeepCommand::GoDown { node: NodeId(node), is_shared, force: false });
+    assert_eq!(check(&cloud), Ok(true));
+    cloud.done(go(1, true));
+    assert!(cloud.apply(go(2, true)).is_err() && check(&cloud) == Err("other-node"));
+    cloud.done(go(3, false));
+    cloud.attach(NodeId(1));
+    cloud.done(go(2, true));
+}
+
+/// Runs three hosts of four CPUs, of which the first has seven machines. `demand` is a machine's at a second, and `others` what
+/// else a host runs, both in thousandths of a CPU. Returns the moves, and the worst waiting at the end.
+fn moves(
+    seconds: u64,
+    demand: impl Fn(VmId, u64) -> u64,
+    others: impl Fn(&State, NodeId) -> u64,
+) -> (Vec<(u64, VmId)>, u64) {
+    let (mut cloud, mut telemetry, mut moves, mut worst) = (cloud(), Telemetry::default(), Vec::new(), 0);
+    cloud.done(Command::Upkeep(UpkeepCommand::SetRebalance { mode: Rebalance::Auto }));
+    for n in 0..6 {
+        let Ok(Reply::Vm(vm)) = cloud.apply(create(&format!("m{n}"), "tiny", MachineSpec::default())) else { panic!() };
+        cloud.done(Command::Vm(VmCommand::Place { vm, node: NodeId(1) }));
+        cloud.shows(vm, Phase::Running);
+    }
+    for second in (0..seconds).step_by(30) {
+        // A controller that has just started knows only the state.
+        if second % (2 * HOUR) == HOUR {
+            telemetry = Telemetry::default();
+        }
+        (telemetry.clock, cloud.index, worst) = (second * 1_000_000_000, 100 + second, 0);
+        for node in (1..=3).map(NodeId) {
+            let own: Vec<_> = cloud.state.vms_on_node(node).map(|vm| (vm.id, demand(vm.id, second))).collect();
+            worst = worst.max(beat(&mut telemetry, node, &own, others(&cloud.state, node)));
+        }
+        for command in plan::load::due(&cloud.state, &telemetry, Timestamp(cloud.index * 1000)) {
+            let Command::Upkeep(UpkeepCommand::MoveByLoad { vm, to, .. }) = command else { panic!() };
+            let from = cloud.state.vms().get(&vm).unwrap().placement.unwrap();
+            cloud.done(command);
+            let [left, arrived] = [MoveOutcome::Left, MoveOutcome::Arrived]
+                .map(|outcome| Report::Move(MoveReport { vm, epoch: cloud.index, outcome }));
+            let gone = VmReport {
+                vm,
+                epoch: from.epoch,
+                attempt: 0,
+                phase: Phase::Absent,
+                rebooted: 0,
+                reason: String::new(),
+                retry: false,
+                ended: None,
+            };
+            for (node, report) in [(from.node, left), (to, arrived), (from.node, Report::Vm(gone))] {
+                cloud.done(Command::Host(HostCommand::Report { node, incarnation: 1, reports: vec![report] }));
+            }
+            cloud.shows(vm, Phase::Running);
+            moves.push((second, vm));
+        }
+    }
+    (moves, worst)
+}
+
+/// Shares a host's CPUs out in proportion. Returns the longest wait.
+fn beat(telemetry: &mut Telemetry, node: NodeId, demands: &[(VmId, u64)], others: u64) -> u64 {
+    let all = others + demands.iter().map(|it| it.1).sum::<u64>();
+    telemetry.greet(node);
+    telemetry.note_status(
+        node,
+        &NodeStatus { cpu_permille: all.min(4000) as u32 / 4, memory_total_bytes: 4 << 30, ..Default::default() },
+    );
+    let (heard, mut worst) = (telemetry.nodes.get_mut(&node).unwrap(), 0);
+    heard.vms.clear();
+    for &(vm, demand) in demands {
+        let (mut sample, ran) = (Sample { vm: Some(vm), ..Default::default() }, demand * 4000 / all.max(4000));
+        sample.values.set(Metric::Cpu, Some(ran));
+        sample.values.set(Metric::CpuWait, Some(demand - ran));
+        heard.demands.note(telemetry.clock, &[sample]);
+        heard.vms.insert(
+            vm,
+            VmStatus {
+                vm,
+                epoch: 0,
+                phase: Phase::Running,
+                cpu_time_millis: 0,
+                memory_used_bytes: 0,
+                disk_used_bytes: 0,
+                rx_bytes: 0,
+                tx_bytes: 0,
+                progress: None,
+                director: None,
+            },
+        );
+        worst = worst.max(demand - ran);
+    }
+    worst
+}
+
+#[test]
+fn load_moves_machines_until_nobody_waits_and_then_never() {
+    for seed in 0..200_u64 {
+        let demand = |vm: VmId, second| 650 + (seed * 7919 + vm.0 * 104_729) % 300 + (second * (seed + vm.0)) % 47;
+        let (moves, waiting) = moves(if seed % 20 == 0 { 25 * HOUR } else { 2 * HOUR }, demand, |_, _| 0);
+        assert!(
+            moves[0].0 <= 360 && moves.iter().all(|it| it.0 < HOUR) && waiting < 100,
+            "{seed}: {moves:?} {waiting}"
+        );
+    }
+}
+
+#[test]
+fn spikes_and_busy_hosts_move_nothing_and_load_chases_no_machine() {
+    assert_eq!(moves(24 * HOUR, |_, second| if second % 600 < 120 { 1000 } else { 100 }, |_, _| 0).0, []);
+    assert_eq!(moves(24 * HOUR, |_, _| 900, |_, _| 2800).0, []);
+    let follows = |state: &State, node| if state.vms_on_node(node).any(|vm| vm.id == VmId(2)) { 6000 } else { 0 };
+    let (all, _) = moves(
+        24 * HOUR,
+        |vm, _| 300 - vm.0,
+        |state, node| follows(state, node) + 1500 * state.vm_count_on_node(node).saturating_sub(1) as u64,
+    );
+    assert!(all.len() > 1, "{all:?}");
+    assert!(
+        all.iter().all(|(at, vm)| !all.iter().any(|(later, it)| it == vm && later > at && later - at < 6 * HOUR)),
+        "{all:?}"
+    );
+}

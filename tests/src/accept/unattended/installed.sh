@@ -1,0 +1,204 @@
+#!/bin/bash
+# One story on three machines that are installed by the manual, each with a controller, real guests, and a part of Ceph.
+#   installed.sh update|refusals|drills|stall|load
+# The last line says what was seen. Status 3: skipped. With TREFOIL_KEEP set, the machines stay for the next run.
+set -Eeuo pipefail
+shopt -s inherit_errexit
+here=$(dirname "$(realpath "$0")")
+tree=$here/../../../..
+dir=${TMPDIR:-/tmp}/tfm-unattended-${TREFOIL_KEEP:-$$}
+switch=tfm$(cksum <<<"$dir" | cut -d ' ' -f 1)
+export TREFOIL_MACHINES_WITH=ceph-mon,ceph-osd,ceph-mgr,ceph-common,qemu-block-extra,python3-aiosmtpd
+export TREFOIL_CONFIG=$dir/client.toml TREFOIL_TENANT=acme
+
+machines() { "$tree/scripts/machines" "$dir" "$@"; }
+on() { machines on "$1" <<<"set -eo pipefail; cd; { $2; } </dev/null"; }
+manual() { sed -n "/^\`\`\`sh $2\$/,/^\`\`\`/{//!p}" "$tree/docs/operating/$1"; }
+# The client is the machines' neighbour, so it outlasts their reboots.
+t() { ip netns exec "$switch" "$TREFOIL_BIN" "$@"; }
+field() { t "${@:2}" --output json | python3 -c "import json, sys; it = json.load(sys.stdin); print($1)"; }
+says() { grep -qE -- "$1" <<<"$("${@:2}" 2>&1)"; }
+fail() { echo "$*"; exit 1; }
+await() {
+  local began=$SECONDS
+  until "$@"; do
+    ((SECONDS - began < 400)) || fail "waited in vain for: $*"
+    sleep 1
+  done
+}
+guest() { t vm console "$1" <<<"$2" >/dev/null 2>&1; }
+host_of() { field 'it["node"][-1]' vm show "$1"; }
+boots() { for i in 1 2 3; do on $i 'cat /proc/sys/kernel/random/boot_id'; done; }
+is_well() { says 'nothing stands in the way' t node update --all --dry-run && says '^16 pgs: 16 active.clean;' on 1 'ceph pg stat'; }
+is_mailed() { says "$1" python3 -m quopri -d "$dir/mail"; }
+
+# Prints the writer's longest write since the last call. A guest that has restarted has none.
+longest() {
+  local mark=longest$RANDOM
+  guest writer "echo $mark=\$(cat /run/longest); echo 0 >/run/longest"
+  await says "$mark=[0-9]" t vm console writer --log
+  t vm console writer --log | sed -n "s/.*$mark=\([0-9]\+\).*/\1/p"
+}
+
+install_all() {
+  local i join
+  machines up
+  ip -n "$switch" address add 192.0.2.254/24 dev br0
+  "$tree/packaging/debian/build" "$dir/packages"
+  for i in 1 2 3; do
+    cp "$dir"/packages/*.deb "$here/ceph.sh" "$dir/$i/root/root"
+    on $i "$(manual install.md install-packages)"
+    # These machines reach no mirror.
+    on $i ': >/etc/apt/sources.list'
+  done
+  join=$(on 1 "$(manual install.md setup)" | grep '^trefoil setup --join')
+  on 1 'bash ceph.sh keys'
+  for i in 2 3; do
+    on $i "$join"
+    cp "$dir/1/root/root/keyring" "$dir/$i/root/root"
+  done
+  for step in monitor osd pool; do for i in 1 2 3; do on $i "bash ceph.sh $step"; done; done
+  cp "$dir/3/root/etc/trefoil/client.toml" "$dir"
+  t tenant create acme
+  t storage-pool create fast --fsid "$(on 1 'ceph fsid')" --ceph-pool trefoil --size 99G --wait
+  t receiver create ops --mail ops@example.org --smtp 'smtp://192.0.2.254:2525?tls=none'
+  create writer
+  t volume create data 64M --storage-pool fast --wait
+  t volume attach data writer --wait
+  guest writer "echo $(base64 -w 0 "$here/writer.sh") | base64 -d >/writer.sh; sleep 5; sh /writer.sh &"
+  sleep 10
+  touch "$dir/installed"
+}
+
+create() {
+  t vm create "$1" --image trefoil/small --cpus 1 --disk 1G --memory 128M --storage-pool fast --wait
+  await says TREFOIL-READY t vm console "$1" --log
+}
+
+update() {
+  local before calls began=$SECONDS waited failed
+  before=$(boots)
+  longest >/dev/null
+  while sleep 0.5; do t parameter set time "$SECONDS" >/dev/null && echo ok || echo failed; done >"$dir/calls" &
+  calls=$!
+  t node update --all --wait
+  kill $calls
+  waited=$(longest) failed=$(grep -c failed "$dir/calls" || true)
+  ! grep -qF "$before" <<<"$(boots)" || fail 'a host was not rebooted'
+  ! says noout on 1 'ceph osd dump' || fail 'noout is left'
+  says 'set-group.*noout' on 1 'cat /var/log/ceph/ceph.audit.log' || fail 'noout was never set'
+  ! says cordoned t node list || fail 'a cordon is left'
+  await is_mailed 'The update is done'
+  ! is_mailed node-lost || fail 'a planned reboot was mailed as a loss'
+  echo "$((SECONDS - began)) s; the guest ran on; $failed of $(wc -l <"$dir/calls") calls failed; its longest write took ${waited}0 ms"
+  ((failed == 0 && waited <= 1000))
+}
+
+refusals() {
+  local before key=/var/lib/trefoil/agent/pools/fast/maintenance.key
+  before=$(boots)
+  on 1 'systemctl stop trefoil-controller'
+  for verb in reboot maintenance; do says 'no majority' t node $verb rack2; done
+  on 1 'systemctl start trefoil-controller; systemctl stop ceph-osd@0'
+  await says storage-pool-degraded t alert list
+  says 'OSDs may not stop' t node reboot rack2
+  on 2 "mv $key ."
+  says "not all of Ceph's OSDs are up" t node reboot rack2
+  on 2 "mv maintenance.key $key"
+  on 1 'systemctl start ceph-osd@0'
+  await is_well
+  on 1 'systemctl stop ceph-mon@rack1'
+  await says 'a monitor down' t alert list
+  says 'monitor may not stop' t node reboot rack2
+  on 1 'systemctl start ceph-mon@rack1; echo "deb file:/nowhere none main" >/etc/apt/sources.list'
+  says 'update failed: .*nowhere' t node update rack1 --wait
+  on 1 ': >/etc/apt/sources.list'
+  await is_mailed run-failed
+  [ "$(boots)" = "$before" ]
+  echo '0 reboots: refused for a controller, an OSD (with and without the second key) and a monitor; stopped by a failed update'
+}
+
+drills() {
+  local i drill client run other
+  grep -q drills "$dir/1/root/var/lib/trefoil/agent/agent.toml" || {
+    says 'allows no drills' t drill run leader-kill --live
+    for i in 1 2 3; do on $i 'sed -i "1i drills = true" /var/lib/trefoil/agent/agent.toml; systemctl restart trefoil-agent'; done
+  }
+  create victim
+  [ "$(host_of victim)" != "$(host_of writer)" ] || t vm migrate victim --wait
+  other=rack$(host_of victim)
+  for drill in leader-kill controller-partition "agent-hang --node $other" "node-power --node $other"; do
+    await is_well
+    # shellcheck disable=SC2086
+    ip netns exec "$switch" "$TREFOIL_BIN" drill run $drill --live &
+    client=$!
+    await says 'running .*: fault' t node runs
+    kill -KILL $client
+    run=$(field 'it["runs"][0]["id"]' node runs)
+    t node runs "$run" --wait
+    await is_mailed "Drill ${drill%% *}: passed"
+  done
+  t vm delete victim
+  echo 'all four passed, and were mailed'
+}
+
+# Cuts the power of the victim's host. Prints the writer's stall, and the time until the victim has booted elsewhere.
+cut_power() {
+  local host began
+  await is_well
+  [ "$(host_of victim)" != "$(host_of writer)" ] || t vm migrate victim --wait >&2
+  host=$(host_of victim)
+  longest >/dev/null
+  machines unplug "$host"
+  began=$SECONDS
+  await says "^running rack[^$host]" field 'it["status"], it["node"]' vm show victim
+  await says TREFOIL-READY t vm console victim --log
+  began=$((SECONDS - began))
+  echo "$(longest) $began $host"
+  machines boot "$host" >&2
+}
+
+stall() {
+  local usual tuned
+  create victim
+  read -ra usual <<<"$(cut_power)"
+  on 1 "$(manual ceph.md quick-ceph)"
+  read -ra tuned <<<"$(cut_power)"
+  t vm delete victim
+  echo "stall ${usual[0]}0 ms, booted again after ${usual[1]} s (rack${usual[2]}); with the settings ${tuned[0]}0 ms and ${tuned[1]} s (rack${tuned[2]})"
+  ((tuned[0] <= 1500))
+}
+
+# The machines share this one's CPUs, so a host is made small: its guests get one CPU, on which the writer comes last.
+load() {
+  local host began
+  host=$(host_of writer)
+  create hog
+  [ "$(host_of hog)" = "$host" ] || t vm migrate hog --to "rack$host" --wait
+  t setting set rebalance auto
+  guest hog 'while :; do timeout 1 yes >/dev/null; sleep 2; done &'
+  # shellcheck disable=SC2016
+  on "$host" 'for it in $(pgrep qemu-system); do taskset -ap 1 "$it"; done'
+  on "$host" "chrt -a --idle -p 0 \$(pgrep -f 'guest=.*-$(field 'it["id"]' vm show writer),')"
+  began=$SECONDS
+  until [ "$(host_of hog)" != "$(host_of writer)" ]; do
+    ((SECONDS - began <= 360)) || fail "no move: $(t vm top)"
+    sleep 10
+  done
+  echo "after $((SECONDS - began)) s: $({ t vm history writer --output json; t vm history hog --output json; } | grep -o 'rack. used [^"]*' | tail -n 1)"
+  t vm delete hog >&2
+}
+
+trap 'echo "failed at line $LINENO: $BASH_COMMAND"' ERR
+trap 'jobs -p | xargs -r kill 2>/dev/null || true; [ -n "${TREFOIL_KEEP:-}" ] || machines down' EXIT
+[ -e "$dir/installed" ] || install_all
+ip netns exec "$switch" /usr/bin/python3 -u -m aiosmtpd -n -l 192.0.2.254:2525 >"$dir/mail" &
+await is_well
+case $1 in
+  update) update ;;
+  refusals) refusals ;;
+  drills) drills ;;
+  stall) stall ;;
+  load) load ;;
+  *) fail "no story $1" ;;
+esac
