@@ -331,31 +331,6 @@ impl State {
         self.quorum.put(0, row);
     }
 
-    pub(crate) fn put_tenant(&mut self, row: Tenant) {
-        self.index.add_tenant(&row);
-        self.tenants.put(row.id, row);
-    }
-    pub(crate) fn remove_tenant(&mut self, id: TenantId) {
-        if let Some(row) = self.tenants.remove(&id, &mut self.hash) {
-            self.drop_pending_images_of(id);
-            self.remove_receivers_of(id);
-            self.index.tenant_by_name.remove(&row.name);
-            self.former_tenants.put(id, row.name);
-        }
-    }
-    pub(crate) fn put_user(&mut self, row: User) {
-        self.remove_user(&row.name);
-        self.index.add_user(&row);
-        self.users.put(row.name.clone(), row);
-    }
-    pub(crate) fn remove_user(&mut self, name: &str) {
-        if let Some(row) = self.users.remove(&name.to_owned(), &mut self.hash) {
-            row.tokens
-                .iter()
-                .flat_map(Token::digests)
-                .for_each(|digest| drop(self.index.user_by_token.remove(&digest)));
-        }
-    }
     pub(crate) fn put_node(&mut self, row: Node) {
         self.index.add_node(&row);
         self.nodes.put(row.id, row);
@@ -371,13 +346,6 @@ impl State {
             self.index.lost_nodes.remove(&id);
             self.index.set_underlay(id, None);
         }
-    }
-    pub(crate) fn remove_run(&mut self, number: u64) {
-        self.node_runs.remove(&number, &mut self.hash);
-    }
-
-    pub(crate) fn end_downtime(&mut self, node: NodeId) {
-        self.downtimes.remove(&node, &mut self.hash);
     }
     pub(crate) fn put_network(&mut self, row: Network) {
         self.index.add_network(&row);

@@ -30,14 +30,12 @@ impl Service {
             .then(|| format!("{:012x}", api::client::new_request_id().0 & 0xffff_ffff_ffff));
         receiver.unconfirmed = code.as_ref().map(|code| Digest::of(code.as_bytes()));
         if code.is_some() {
+            if !self.core.replica.read(|state| state.receivers_of(OPERATORS).any(|(_, it)| it.for_tenants)) {
+                return Err(ApiError::invalid("mail needs a server, and the operators have set none for tenants").about("mail"));
+            }
             self.may_send(&call.caller)?;
         }
-        let make = |state: &State, _: &Caller, _: &_| {
-            if code.is_some() && !state.receivers_of(OPERATORS).any(|(_, it)| it.for_tenants) {
-                return Err(
-                    ApiError::invalid("mail needs a server, and the operators have set none for tenants").about("mail")
-                );
-            }
+        let make = |_: &State, _: &Caller, _: &_| {
             Ok(Command::Alert(AlertCommand::CreateReceiver {
                 key: key.clone(),
                 receiver: receiver.clone(),

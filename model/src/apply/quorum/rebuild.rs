@@ -83,6 +83,7 @@ impl State {
         self.leave_ids_out(founder.id);
         self.ask_anew_for_vnis(m.index);
         self.doubt_storage();
+        self.abandon_runs(m);
         self.only_controller(m, &founder, known.unwrap_or(m.now));
         if let Some((name, token)) = founder.operator {
             self.put_user(User::new(name, Role::Operator, *token, m.now, None));
