@@ -20,9 +20,9 @@ only = $(if $(ONLY),--only "$$ONLY")
 .PHONY: help deps program build install package picture demo accept check test test-long fuzz simulate scale sabotage bench recovery jepsen liveness jepsen-all jepsen-selftest upgrade qualify pieces fmt
 
 help:
-	@echo 'make demo     a whole cloud on this machine, told step by step, verified and removed again (root; STORY=balancing|guests|storage)'
+	@echo 'make demo     a whole cloud on this machine, told step by step, verified and removed again (root; STORY=balancing|guests|storage|site-loss)'
 	@echo 'make accept   what the product promises, tried on clouds of its own: what, bar, seen, verdict'
-	@echo '              (PART=balancing|trust|surfaces|guests|house|networks|hosts|kvm|volumes|everyday|aws|unattended ONLY=part of a line)'
+	@echo '              (PART=balancing|trust|surfaces|guests|house|networks|hosts|kvm|volumes|everyday|aws|unattended|offsite ONLY=part of a line)'
 	@echo 'make check    format, clippy and tests of the crates that need neither RocksDB nor libvirt: a minute'
 	@echo 'make test     every check, and all but the long tests; ends with a line of counts (ONLY=part of a name: only those tests)'
 	@echo 'make test-long  what takes longer: guests that boot, drills, more faults, and three machines with systemd, installed by the manual (root)'
@@ -92,7 +92,7 @@ program:
 	@$(call unoptimised,trefoil)
 
 demo:
-	@scripts/deps $(if $(filter storage,$(STORY)),ceph,demo) && scripts/rocksdb
+	@scripts/deps $(if $(filter storage site-loss,$(STORY)),ceph,demo) && scripts/rocksdb
 	@echo 'building: a few minutes the first time, on two cores'
 	cargo build --locked --workspace --bin trefoil --bin demo
 	@$(CARGO_TARGET_DIR)/debug/demo $(if $(STORY),--story $(STORY))

@@ -110,23 +110,23 @@ impl Filter {
 
 /// Matches text against a pattern with `*`, `?` for one character or none, and `\` before a character that stands for itself.
 pub(crate) fn matches(pattern: &str, text: &str) -> bool {
-// The offsets in the text at which the pattern so far can end, rising. They bound the time by the product of both lengths.
-let (mut ends, mut pattern) = (vec![0], pattern.chars());
-let step = |at: usize| text[at..].chars().next().map(|it| (it, at + it.len_utf8()));
-while let Some((wanted, first)) = pattern.next().zip(ends.first().copied()) {
-match wanted {
-'*' => ends = (first..=text.len()).filter(|at| text.is_char_boundary(*at)).collect(),
-'?' => {
-ends = ends.iter().flat_map(|at| [*at, step(*at).map_or(*at, |it| it.1)]).collect();
-ends.dedup();
-}
-_ => {
-let wanted = if wanted == '\\' { pattern.next().unwrap_or(wanted) } else { wanted };
-ends.retain_mut(|at| step(*at).filter(|it| it.0 == wanted).map(|it| *at = it.1).is_some());
-}
-}
-}
-ends.last() == Some(&text.len())
+    // The offsets in the text at which the pattern so far can end, rising. They bound the time by the product of both lengths.
+    let (mut ends, mut pattern) = (vec![0], pattern.chars());
+    let step = |at: usize| text[at..].chars().next().map(|it| (it, at + it.len_utf8()));
+    while let Some((wanted, first)) = pattern.next().zip(ends.first().copied()) {
+        match wanted {
+            '*' => ends = (first..=text.len()).filter(|at| text.is_char_boundary(*at)).collect(),
+            '?' => {
+                ends = ends.iter().flat_map(|at| [*at, step(*at).map_or(*at, |it| it.1)]).collect();
+                ends.dedup();
+            }
+            _ => {
+                let wanted = if wanted == '\\' { pattern.next().unwrap_or(wanted) } else { wanted };
+                ends.retain_mut(|at| step(*at).filter(|it| it.0 == wanted).map(|it| *at = it.1).is_some());
+            }
+        }
+    }
+    ends.last() == Some(&text.len())
 }
 
 #[cfg(test)]
@@ -137,8 +137,16 @@ mod tests {
 
     #[test]
     fn patterns_have_stars_question_marks_and_escapes() {
-        for (pattern, text) in [("", ""), ("*", ""), ("a?", "a"), ("?a", "a"), ("a*c", "abcbc"), ("?é*", "éé"), ("a\\*", "a*"), ("*a*b", "aab")]
-        {
+        for (pattern, text) in [
+            ("", ""),
+            ("*", ""),
+            ("a?", "a"),
+            ("?a", "a"),
+            ("a*c", "abcbc"),
+            ("?é*", "éé"),
+            ("a\\*", "a*"),
+            ("*a*b", "aab"),
+        ] {
             assert!(matches(pattern, text), "{pattern} {text}");
         }
         for (pattern, text) in [("", "a"), ("a?", "abc"), ("a*c", "abcb"), ("a\\*", "ab"), ("A", "a")] {

@@ -24,7 +24,7 @@ pub(crate) struct Listing {
     after: Option<(usize, String)>,
     /// The member of the answer that has the cursor.
     next: &'static str,
-action: &'static str,
+    action: &'static str,
 }
 
 /// Rows that a request names. Each must exist.
@@ -53,7 +53,16 @@ impl Call {
         let output = model.actions.get(self.action).and_then(|operation| operation.output.as_deref());
         let next = if model.has(output, "NextMarker") { "NextMarker" } else { "NextToken" };
         let filters = filter::take(self, model, shape, aliases)?;
-        Ok(Listing { params: Params::clone(self), key, filters, named: Vec::new(), limit, after, next, action: self.action })
+        Ok(Listing {
+            params: Params::clone(self),
+            key,
+            filters,
+            named: Vec::new(),
+            limit,
+            after,
+            next,
+            action: self.action,
+        })
     }
 }
 
@@ -95,7 +104,8 @@ impl Listing {
         rows.dedup();
         let limit = self.limit.map_or(usize::MAX, |limit| limit as usize);
         let last = rows.get(limit).and(rows.get(limit - 1));
-        let next = last.map(|last| BASE64_URL_SAFE_NO_PAD.encode(format!("{}{CURSOR}{}", self.action, position(last).1)));
+        let next =
+            last.map(|last| BASE64_URL_SAFE_NO_PAD.encode(format!("{}{CURSOR}{}", self.action, position(last).1)));
         rows.truncate(limit);
         Ok((rows, next))
     }

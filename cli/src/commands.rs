@@ -104,6 +104,9 @@ pub enum Command {
     /// GPUs and other devices that nodes hand to machines
     #[command(subcommand)]
     DeviceClass(machines::device_class::DeviceClassCommand),
+    /// A bucket from which the whole cloud can be restored
+    #[command(subcommand)]
+    Offsite(storage::offsite::OffsiteCommand),
     /// Where alerts are sent: mail, webhooks, Alertmanager, pings
     #[command(subcommand)]
     Receiver(quorum::receiver::ReceiverCommand),
@@ -220,6 +223,7 @@ pub async fn run(command: Command, global: &Global, format: Format) -> Result<()
         Command::Token(command) => tenants::token::run(command, &context()?).await,
         Command::Login(args) => tenants::login::run(&args, global, format).await,
         Command::DeviceClass(command) => machines::device_class::run(command, &context()?).await,
+        Command::Offsite(command) => storage::offsite::run(command, global, format).await,
         Command::Receiver(command) => quorum::receiver::run(command, &context()?).await,
         Command::Alert(command) => quorum::alert::run(command, &context()?).await,
         Command::Audit(command) => tenants::audit::run(command, &context()?).await,
@@ -239,9 +243,9 @@ pub async fn run(command: Command, global: &Global, format: Format) -> Result<()
         #[cfg(any(feature = "controller", feature = "agent"))]
         Command::Doctor(args) => quorum::doctor::run(&args, context, format).await,
         #[cfg(all(feature = "controller", feature = "agent"))]
-        Command::Setup(args) => quorum::setup::run(&args, format).await.map_err(local),
+        Command::Setup(args) => quorum::setup::run(&args, global.past(), format).await.map_err(local),
         #[cfg(feature = "controller")]
-        Command::Controller(command) => quorum::controller::run(command, format).await.map_err(local),
+        Command::Controller(command) => quorum::controller::run(command, global.past(), format).await.map_err(local),
         #[cfg(feature = "agent")]
         Command::Agent(command) => quorum::agent::run(*command, format).await.map_err(local),
     }

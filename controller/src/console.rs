@@ -42,6 +42,7 @@ mod manual;
 mod merge;
 mod money;
 mod networks;
+mod offsite;
 mod overview;
 mod parameters;
 mod people;
@@ -256,6 +257,7 @@ fn page<'a>(visit: &'a Visit<'a>, parts: &[&'a str]) -> BoxFuture<'a, Result<Pag
         ["device-classes"] => device_classes::list(visit).boxed(),
         ["device-classes", class] => device_classes::show(visit, class).boxed(),
         ["notifications"] => upkeep::notifications(visit).boxed(),
+        ["offsite"] => offsite::show(visit).boxed(),
         ["node-runs"] => upkeep::runs(visit).boxed(),
         ["storage-pools"] => pools::list(visit).boxed(),
         ["storage-pools", pool] => pools::show(visit, pool).boxed(),

@@ -20,6 +20,7 @@ use tokio_stream::Stream;
 use tonic::metadata::{Ascii, MetadataValue};
 
 pub(crate) mod authority;
+mod backup;
 pub(crate) mod caller;
 mod change;
 pub(crate) mod cloud_keys;
@@ -32,6 +33,7 @@ pub(crate) mod former;
 pub(crate) mod history;
 pub(crate) mod https;
 pub(crate) mod imports;
+pub(crate) mod offsite;
 pub(crate) mod origin;
 pub(crate) mod probe;
 pub(crate) mod series;

@@ -30,5 +30,5 @@ pub use setup::{
     epoch::{Overrides, Purpose},
     init::{InitArgs, InitOutcome, init},
     join::{JoinArgs, join},
-    rebuild::{RecoverArgs, Recovered, Survivor, recover, restore, survivor},
+    rebuild::{RecoverArgs, Recovered, Survivor, recover, restore, restore_site, survivor},
 };

@@ -1,4 +1,4 @@
-//! What a controller does so that nobody has to watch: it sends alerts, and works off runs over hosts (ADR 0123).
+//! What a controller does so that nobody has to watch: it sends alerts, works off runs over hosts, and keeps the off-site store.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use model::Command;
 use crate::core::Core;
 
 mod alerts;
+mod offsite;
 mod outbox;
 mod runs;
 
@@ -25,6 +26,7 @@ async fn lead(core: Arc<Core>) {
             _ = async { leadership.wait_for(|it| !it.leading || it.term != term).await.is_ok() } => {}
             () = outbox::send(&core) => {}
             () = runs::work(&core) => {}
+            () = offsite::work(&core) => {}
             () = runs::watch_ceph(&core) => {}
         }
     }

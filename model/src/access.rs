@@ -210,6 +210,10 @@ impl Command {
                     Right::Controller
                 }
             },
+            Self::Offsite(crate::OffsiteCommand::Restore { .. } | crate::OffsiteCommand::Note { .. }) => {
+                Right::Controller
+            }
+            Self::Offsite(_) => Right::Operator,
             Self::Upkeep(command) => match command {
                 K::GoDown { .. }
                 | K::StartRun { .. }

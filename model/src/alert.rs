@@ -31,7 +31,7 @@ pub const CRITICAL: [&str; 15] = [
 ];
 
 /// Every kind of alert.
-pub const KINDS: [&str; 54] = [
+pub const KINDS: [&str; 59] = [
     "no-quorum",
     "controller-unreachable",
     "states-differ",
@@ -86,6 +86,11 @@ pub const KINDS: [&str; 54] = [
     "run-failed",
     "quorum-backup-overdue",
     "receiver-failing",
+    "offsite-behind",
+    "offsite-failing",
+    "offsite-drill",
+    "offsite-superseded",
+    "offsite-unsettled",
 ];
 
 /// A condition that needs a person.
@@ -136,6 +141,7 @@ pub fn of_cloud(state: &State) -> Vec<Alert> {
         alerts.push(Alert { id: number.to_string(), ..Alert::new("run-failed", what, remedy) });
     }
     alerts.extend(of_receivers(state, OPERATORS));
+    alerts.extend(crate::offsite::alerts(state));
     alerts
 }
 

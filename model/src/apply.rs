@@ -108,6 +108,7 @@ impl State {
             Command::DeviceClass(command) => self.apply_device_class(m, command),
             Command::Alert(command) => self.apply_alert(m, command),
             Command::Upkeep(command) => self.apply_upkeep(m, command),
+            Command::Offsite(command) => self.apply_offsite(m, command),
             Command::KeyPair(command) => self.apply_key_pair(m, command),
             Command::Subnet(command) => self.apply_subnet(m, command),
             Command::RouteTable(command) => self.apply_route_table(m, command),

@@ -121,6 +121,7 @@ pub enum Command {
     DeviceClass(crate::DeviceClassCommand),
     Alert(crate::AlertCommand),
     Upkeep(crate::UpkeepCommand),
+    Offsite(crate::OffsiteCommand),
 }
 
 impl Command {
@@ -130,6 +131,7 @@ impl Command {
             _ if self.is_of_basis_level() => level::BASIS,
             Self::DeviceClass(_) => level::DEVICES,
             Self::Alert(_) | Self::Upkeep(_) => level::UNATTENDED,
+            Self::Offsite(_) => level::OFFSITE,
             _ if self.is_of_everyday_level() => level::EVERYDAY,
             _ if self.is_of_automation_level() => level::AUTOMATION,
             Self::Label(_)
@@ -273,7 +275,8 @@ impl Command {
                 check::label("name", &key.1)?;
                 check::between("destination", receiver.sealed.len() as u64, 0, crate::Receiver::MOST_BYTES)
             }
-            Self::Alert(_) | Self::Upkeep(_) => Ok(()),
+            Self::Offsite(crate::OffsiteCommand::Set { config }) => config.check(),
+            Self::Alert(_) | Self::Upkeep(_) | Self::Offsite(_) => Ok(()),
             Self::Label(command) => command.check(),
             Self::Labelled(labelled) => labelled.check().and_then(|()| labelled.command.check()),
             Self::Image(ImageCommand::Create { name, .. }) => check::dotted("name", name),

@@ -35,6 +35,7 @@ pub mod level;
 pub mod long_id;
 pub mod moment;
 pub mod noun;
+pub mod offsite;
 pub mod owned;
 pub mod permit;
 pub mod placement;

@@ -35,6 +35,7 @@ pub use nat_gateway::*;
 pub use needs::{Boots, Firmware, ImageNeeds, NeedsChange};
 pub use nic::*;
 pub use node_run::*;
+pub use offsite::*;
 pub use pending_image::{PendingImage, PendingStage};
 pub use pool::{
     Base, BaseId, ClientAddress, Fence, Fill, PoolAccess, StoragePool, StoragePoolId, image_name, variables_name,
@@ -85,6 +86,7 @@ mod nat_gateway;
 mod needs;
 mod nic;
 mod node_run;
+mod offsite;
 mod pending_image;
 mod pool;
 mod provider;

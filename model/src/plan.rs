@@ -229,7 +229,7 @@ fn place(state: &State, ranking: &mut LoadRanking) -> Vec<Command> {
         if ranking.rehomes(&need) {
             continue;
         }
-        let elsewhere = state.may_be_elsewhere(id);
+        let elsewhere = state.may_be_elsewhere(id).or_else(|| state.awaits_download(vm));
         let found = match (&elsewhere, refused.get(&need)) {
             (Some(reason), _) | (None, Some(reason)) => Err(reason.clone()),
             (None, None) => {
@@ -272,7 +272,7 @@ pub fn image_targets(state: &State, telemetry: &Telemetry, size_bytes: u64) -> V
     nodes.into_iter().map(|node| node.id).collect()
 }
 
-fn free_disk(telemetry: &Telemetry, node: &Node) -> u64 {
+pub(crate) fn free_disk(telemetry: &Telemetry, node: &Node) -> u64 {
     match telemetry.nodes.get(&node.id) {
         Some(heard) if heard.status.disk_total_bytes > 0 => {
             heard.status.disk_total_bytes.saturating_sub(heard.status.disk_used_bytes)

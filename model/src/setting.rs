@@ -73,6 +73,10 @@ pub const NODE_MEMORY_RESERVE: &str = "node-memory-reserve-mib";
 pub const DEDICATED_NETWORK_NODES: &str = "dedicated-network-nodes";
 pub const ALERT_WAIT: &str = "alert-wait-millis";
 pub const ALERT_RESOLVE: &str = "alert-resolve-millis";
+pub const OFFSITE_POINT: &str = "offsite-point-millis";
+pub const OFFSITE_BEHIND: &str = "offsite-behind-millis";
+pub const OFFSITE_DRILL: &str = "offsite-drill-millis";
+pub const OFFSITE_DRILL_GIB: &str = "offsite-drill-gib";
 pub const REBALANCE: &str = "rebalance";
 pub const REBALANCE_AFTER: &str = "rebalance-after-millis";
 pub const FAILED_DESTINATION: &str = "failed-destination-millis";
@@ -282,6 +286,28 @@ pub const SETTINGS: &[Setting] = &[
         60 * MINUTE,
         "how long a warning must last before it is sent; a critical alert waits 5 s at most",
     ),
+    setting(
+        OFFSITE_POINT,
+        4 * MINUTE,
+        500,
+        60 * MINUTE,
+        "the least time between two restore points; without new files it is 15 times this",
+    ),
+    setting(
+        OFFSITE_BEHIND,
+        DAY,
+        1000,
+        30 * DAY,
+        "how long the off-site store may lack a file or a new point before that is an alert",
+    ),
+    setting(OFFSITE_DRILL, 7 * DAY, 10_000, 366 * DAY, "the time between two drills of the off-site store"),
+    setting(
+        OFFSITE_DRILL_GIB,
+        50,
+        0,
+        1 << 20,
+        "GiB after which a drill reads no further backup from the off-site store",
+    ),
     setting(ALERT_RESOLVE, MINUTE, 1000, 60 * MINUTE, "how long an alert must be gone before it is sent as resolved"),
     setting(
         REBALANCE_AFTER,
@@ -374,6 +400,7 @@ pub fn level(name: &str) -> u32 {
         BILL_VOLUME_SNAPSHOT | TENANT_VOLUMES => level::VOLUMES,
         FREE_SIZES | BILL_VCPU | BILL_MEMORY | IMPORT_PRIVATE_URLS => level::EVERYDAY,
         ALERT_WAIT | ALERT_RESOLVE | REBALANCE_AFTER => level::UNATTENDED,
+        OFFSITE_POINT | OFFSITE_BEHIND | OFFSITE_DRILL | OFFSITE_DRILL_GIB => level::OFFSITE,
         COPY_REPAIR => level::BASIS,
         CONNECTION_LIMIT => level::APPLIED,
         _ => 1,

@@ -131,6 +131,10 @@ tables! {
     63 controller_nodes: ControllerId, NodeId;
     /// The last move by load from or to each host.
     64 load_moves: NodeId, (Timestamp, VmId);
+    65 offsite_stores: u8, crate::Offsite;
+    66 offsite_files: Digest, crate::OffsiteFile => offsite_files;
+    /// What each machine and volume came back with, after the site was lost.
+    67 restored: Resource, crate::offsite::Cover => restored;
 }
 
 /// Read access to the state.

@@ -30,6 +30,7 @@ use api::{
 };
 pub use model::Accelerator;
 use model::{Capacity, JoinRole, NodeId};
+use offsite::s3::S3;
 use storage::images::ImageStore;
 use tokio::{
     net::TcpListener,
@@ -51,7 +52,7 @@ use crate::{
         Hypervisor,
         simulated::{Simulated, SimulatedConfig},
     },
-    images::{bucket::Bucket, pipeline::Pipelines, s3::S3, upkeep},
+    images::{bucket::Bucket, pipeline::Pipelines, upkeep},
     journal::Journal,
     lease::Leases,
     membership::{DataDir, Membership, controllers_of},

@@ -47,6 +47,7 @@ use salvage::Salvage;
 
 mod access;
 mod backup_files;
+mod offsite;
 pub(crate) mod pool_images;
 mod run_step;
 mod salvage;
@@ -350,6 +351,15 @@ impl NodeData for DataService {
     async fn take_run_step(&self, request: Request<RunStepRequest>) -> Result<Response<RunStepReply>, Status> {
         self.host.trust.controller(&request)?;
         Ok(Response::new(run_step::take(self.host.clone(), request.into_inner()).await?))
+    }
+
+    type TransferOffsiteStream = Self::GetImageBytesStream;
+
+    async fn transfer_offsite(&self, request: Request<Chunk>) -> Result<Response<Self::TransferOffsiteStream>, Status> {
+        self.host.trust.controller(&request)?;
+        let order = serde_json::from_slice(&request.get_ref().data)
+            .map_err(|_| ApiError::invalid("the order cannot be read"))?;
+        Ok(Response::new(Box::pin(offsite::transfer(self.host.clone(), order))))
     }
 
     async fn ask_ceph(&self, request: Request<AskCephRequest>) -> Result<Response<AskCephReply>, Status> {

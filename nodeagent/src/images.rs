@@ -28,7 +28,6 @@ use pipeline::Pipelines;
 
 pub mod bucket;
 pub mod pipeline;
-pub mod s3;
 pub(crate) mod upkeep;
 
 /// Bytes per message. This is large enough for low overhead, and small enough that a few messages fit in any host's memory.
@@ -249,7 +248,7 @@ pub async fn receive(
     Ok((incoming, outcome))
 }
 
-async fn resume(store: &ImageStore, digest: Digest, size_bytes: u64) -> Result<Begun, TransferError> {
+pub(crate) async fn resume(store: &ImageStore, digest: Digest, size_bytes: u64) -> Result<Begun, TransferError> {
     let store = store.clone();
     Ok(spawn_blocking(move || store.resume(digest, size_bytes)).await.map_err(|_| TransferError::Cancelled)??)
 }

@@ -121,6 +121,29 @@ impl Ceph {
         Ok(fs::write(folder.join("ceph.conf"), conf)?)
     }
 
+    /// Starts an S3 gateway at this address, with one user.
+    pub fn start_gateway(&self, at: SocketAddr, (access, secret): (&str, &str)) -> Result<()> {
+        let pools = [
+            ".rgw.root",
+            "default.rgw.log",
+            "default.rgw.control",
+            "default.rgw.meta",
+            "default.rgw.buckets.index",
+            "default.rgw.buckets.data",
+        ];
+        self.batch(&pools.map(|pool| format!("osd pool create {pool} 1")))?;
+        self.run(
+            "radosgw-admin",
+            &["user", "create", "--uid=site", "--display-name=site", "--access-key", access, "--secret", secret],
+        )?;
+        let (log, front) = (File::create(self.file("rgw.log"))?, format!("--rgw-frontends=beast endpoint={at}"));
+        let words =
+            ["radosgw", "--foreground", "--name=client.admin", "--rgw-data=.", "--rgw-thread-pool-size=16", &front];
+        let gateway = self.command(&self.options.enter, &words).stdout(log.try_clone()?).stderr(log).spawn()?;
+        self.daemons().insert("rgw".into(), gateway);
+        Ok(())
+    }
+
     /// Freezes all daemons, so that Ceph is away for everybody.
     pub fn pause(&self) -> Result<()> {
         self.daemons().values().try_for_each(|daemon| signal(daemon, Signal::SIGSTOP))

@@ -22,6 +22,7 @@ pub mod guests;
 mod hostile;
 pub mod hosts;
 pub mod networks;
+pub mod offsite;
 pub mod placement;
 pub mod trust;
 pub mod unattended;
@@ -54,6 +55,8 @@ pub enum Part {
     Aws,
     /// Notifications, rolling updates, drills on an installed cloud, and moves by load
     Unattended,
+    /// The loss of a site, and the speed of the off-site store
+    Offsite,
 }
 
 impl Part {
@@ -61,7 +64,7 @@ impl Part {
     pub fn pieces(self) -> Vec<String> {
         let part = format!("accept\tPART={}", format!("{self:?}").to_lowercase());
         match self {
-            Self::Hosts | Self::Kvm | Self::Unattended => {
+            Self::Hosts | Self::Kvm | Self::Unattended | Self::Offsite => {
                 self.lines().iter().map(|line| format!("{part}\tONLY={}", line.what)).collect()
             }
             _ => vec![part],
@@ -82,6 +85,7 @@ impl Part {
             Self::Everyday => everyday::lines(),
             Self::Aws => aws::lines(),
             Self::Unattended => unattended::lines(),
+            Self::Offsite => offsite::lines(),
         }
     }
 }

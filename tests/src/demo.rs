@@ -29,6 +29,8 @@ pub enum Story {
     Guests,
     /// A guest that counts on its disk in Ceph, loses its host, and counts on elsewhere.
     Storage,
+    /// Three installed machines are deleted, and a bucket and one key give their cloud back.
+    SiteLoss,
 }
 
 /// Runs the demonstration and prints each step; true when every step was verified.
@@ -39,12 +41,22 @@ pub fn tell(cloud: &Cloud, story: Story, keep: bool) -> bool {
         Story::Balancing => shop::story(cloud, &mut teller),
         Story::Guests => guests::story(cloud, &mut teller),
         Story::Storage => storage::story(cloud, &mut teller),
+        Story::SiteLoss => site_loss(&mut teller),
     };
-    if keep && outcome.is_ok() {
+    if keep && outcome.is_ok() && !matches!(story, Story::SiteLoss) {
         teller.note(&format!("left running: export TREFOIL_CONFIG={}", cloud.config().display()));
         teller.note(&format!("remove it with: {} down --dir {}", cloud.binary().display(), cloud.dir().display()));
     }
     teller.end(outcome)
+}
+
+fn site_loss(teller: &mut Teller) -> Result<()> {
+    use crate::accept::{Seen, offsite};
+    let seen = tokio::runtime::Handle::current().block_on(offsite::site_loss(|step| teller.note(step)));
+    teller.step("The site is lost and restored", || match seen? {
+        Seen::Skipped(why) => anyhow::bail!("this machine cannot show it: {why}"),
+        _ => Ok("all of the above was checked".into()),
+    })
 }
 
 /// Prints that the demonstration was interrupted, which counts as not verified.

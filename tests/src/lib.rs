@@ -10,3 +10,4 @@ pub mod demo;
 pub mod machines;
 pub mod manual;
 pub mod receivers;
+pub mod vault;

@@ -19,10 +19,11 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("raft", &["model", "storage", "api"]),
     ("diskfiles", &[]),
     ("aws", &["api"]),
-    ("nodeagent", &["model", "api", "storage", "diskfiles"]),
+    ("offsite", &["model", "api"]),
+    ("nodeagent", &["model", "api", "storage", "diskfiles", "offsite"]),
     ("director", &[]),
-    ("controller", &["model", "api", "raft", "storage"]),
-    ("cli", &["api", "diskfiles", "controller", "nodeagent"]),
+    ("controller", &["model", "api", "raft", "storage", "offsite"]),
+    ("cli", &["api", "diskfiles", "offsite", "controller", "nodeagent"]),
     ("lab", &["api", "cli", "controller", "nodeagent"]),
     ("trefoil", &["api", "aws", "cli", "lab"]),
     ("testkit", &["api"]),
@@ -31,7 +32,19 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("fuzz", &["model", "api", "aws", "diskfiles"]),
     (
         "tests",
-        &["model", "api", "storage", "raft", "nodeagent", "controller", "cli", "testkit", "jepsen", "simulation"],
+        &[
+            "model",
+            "api",
+            "storage",
+            "raft",
+            "nodeagent",
+            "controller",
+            "cli",
+            "testkit",
+            "jepsen",
+            "simulation",
+            "offsite",
+        ],
     ),
 ];
 
@@ -64,7 +77,7 @@ const SEALED: &[(&str, &str)] = &[
     ("rocksdb", "storage"),
     ("virt", "nodeagent"),
     ("rtnetlink", "nodeagent"),
-    ("object_store", "nodeagent"),
+    ("object_store", "offsite"),
     ("postcard", "format0"),
 ];
 

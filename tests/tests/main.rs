@@ -34,6 +34,7 @@ mod machines;
 mod manual;
 mod moving;
 mod networks;
+mod offsite;
 mod people;
 mod probe;
 mod promises;
@@ -55,5 +56,5 @@ mod unattended;
 mod volumes;
 mod watch;
 
-#[path = "../../nodeagent/src/images/s3/mock.rs"]
+#[path = "../../offsite/src/s3/mock.rs"]
 mod mock;

@@ -180,3 +180,14 @@ async fn an_update_outlasts_its_leaders_reboots_each_host_once_and_stops_at_a_fa
     assert_eq!((cordons, [0, 1].map(reboots)), ([false, true], [1, 1]));
     cloud.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_command_line_can_set_each_setting_that_takes_a_word() {
+    let cloud = TestCloud::single(0).await;
+    for setting in cloud.typed("setting list")["text_settings"].as_array().unwrap() {
+        let ended = cloud.trefoil(&["setting", "set", setting["name"].as_str().unwrap(), "word"]);
+        assert!(!String::from_utf8_lossy(&ended.stderr).contains("whole number"), "{setting}");
+    }
+    assert_eq!(cloud.typed("setting set rebalance auto")["value"], "auto");
+    cloud.stop().await;
+}

@@ -249,6 +249,14 @@ impl CertificateAuthority {
         Ok(Identity { ca_pem: self.ca_pem.clone(), cert_pem, key_pem: key_pem.into() })
     }
 
+    /// Signs a document. `Signer::has_signed` checks that.
+    ///
+    /// # Errors
+    /// When the key is not usable.
+    pub fn sign_document(&self, document: &[u8]) -> Result<Vec<u8>, TlsError> {
+        Ok(rcgen::SigningKey::sign(&KeyPair::from_pem(&self.key_pem)?, &[DOCUMENT, document].concat())?)
+    }
+
     fn issuer(&self) -> Result<Issuer<'static, KeyPair>, TlsError> {
         Ok(Issuer::from_ca_cert_pem(&self.cert_pem, KeyPair::from_pem(&self.key_pem)?)?)
     }
@@ -283,6 +291,30 @@ impl CertificateAuthority {
     /// When the disk fails.
     pub fn save(&self, dir: &Path) -> Result<(), TlsError> {
         pem_file::write(&dir.join(FILE), &[&self.key_pem, &self.cert_pem, &self.ca_pem])
+    }
+}
+
+/// Precedes a signed document, so that it cannot pass for a certificate.
+const DOCUMENT: &[u8] = b"trefoil document\n";
+
+/// An authority that the recovery key has vouched for.
+pub struct Signer {
+    pub number: AuthorityNumber,
+    key: Vec<u8>,
+}
+
+impl Signer {
+    /// # Errors
+    /// When the key of `ca_pem` has not signed that certificate.
+    pub fn proven(cert_pem: &str, ca_pem: &str) -> Result<Self, TlsError> {
+        let der = certificate_der(cert_pem)?;
+        let (_, own) = x509_parser::parse_x509_certificate(&der).map_err(|_| TlsError::BadCertificate)?;
+        Ok(Self { number: proven_number(cert_pem, ca_pem)?, key: own.public_key().subject_public_key.data.to_vec() })
+    }
+
+    pub fn has_signed(&self, document: &[u8], signature: &[u8]) -> bool {
+        let key = ring::signature::UnparsedPublicKey::new(&ring::signature::ECDSA_P256_SHA256_ASN1, &self.key);
+        key.verify(&[DOCUMENT, document].concat(), signature).is_ok()
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub mod backup;
 pub mod image;
+pub mod offsite;
 pub mod snapshot;
 pub mod storage_pool;
 pub mod volume;

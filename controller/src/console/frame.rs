@@ -37,10 +37,11 @@ pub(super) const OF_TENANTS: &[(&str, &str)] = &[
     ("parameters", "Parameters"),
     ("api", "API"),
 ];
-pub(super) const OF_OPERATORS: [(&str, &str); 8] = [
+pub(super) const OF_OPERATORS: [(&str, &str); 9] = [
     ("nodes", "Nodes"),
     ("node-runs", "Updates and drills"),
     ("storage-pools", "Storage pools"),
+    ("offsite", "Off-site store"),
     ("tenants", "Tenants"),
     ("recovery", "Recovery"),
     ("quarantine", "Quarantine"),

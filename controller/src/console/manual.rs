@@ -46,6 +46,7 @@ const PAGES: &[(&str, &str, &str)] = pages! {
     "nodes" => "operating/hosts.md",
     "device-classes" => "operating/devices.md",
     "notifications" => "operating/notifications.md",
+    "offsite" => "operating/offsite.md",
     "node-runs" => "operating/updates.md",
     "storage-pools" => "operating/ceph.md",
     "tenants" => "operating/tenants.md",

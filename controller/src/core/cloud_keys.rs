@@ -53,6 +53,13 @@ pub(crate) fn restore(data: &Path, state: &State, recovery: &RecoveryKey) -> Res
     merge(data, &keys.collect::<Vec<_>>().join("\n")).map(drop)
 }
 
+/// Gives a controller the keys of a restore point, and seals a secret with the first.
+pub(crate) fn adopt(data: &Path, keys: &[String], secret: &[u8]) -> Result<Vec<u8>> {
+    merge(data, &keys.join("\n"))?;
+    let key: Identity = keys.first().and_then(|key| key.parse().ok()).context("the point has no cloud key")?;
+    Ok(age::encrypt(&key.to_public(), secret)?)
+}
+
 impl Core {
     pub fn merge_cloud_keys(&self, offered: &proto::CloudKeys) -> Result<proto::CloudKeys> {
         let lines = merge(&self.authorities.data, &String::from_utf8_lossy(&offered.lines))?;
@@ -70,18 +77,31 @@ impl Core {
 
     /// Encrypts a secret. Each authority has a key of its own, so a removed controller cannot read later secrets.
     pub async fn seal(&self, secret: &[u8]) -> Result<Vec<u8>, ApiError> {
-        let sealed = async {
-            let (authority, mut own) = (self.authorities.number().to_string(), self.cloud_keys()?);
-            let present = |state: &State| {
-                state.cloud_keys().iter().filter(|it| it.1.authority == authority).find_map(|it| own.remove(it.0))
-            };
-            let key = match self.replica.read(present) {
-                Some(key) => key,
-                None => self.make_cloud_key(authority).await?,
-            };
-            anyhow::Ok(age::encrypt(&key.to_public(), secret)?)
-        };
+        let sealed = async { anyhow::Ok(age::encrypt(&self.present_cloud_key().await?.to_public(), secret)?) };
         sealed.await.map_err(|error| error.downcast().unwrap_or_else(|other| ApiError::internal(format!("{other:#}"))))
+    }
+
+    async fn present_cloud_key(&self) -> Result<Identity> {
+        let (authority, mut own) = (self.authorities.number().to_string(), self.cloud_keys()?);
+        let present = |state: &State| {
+            state.cloud_keys().iter().filter(|it| it.1.authority == authority).find_map(|it| own.remove(it.0))
+        };
+        match self.replica.read(present) {
+            Some(key) => Ok(key),
+            None => self.make_cloud_key(authority).await,
+        }
+    }
+
+    /// Returns the secret keys, the present one first.
+    pub(super) async fn all_cloud_keys(&self) -> Result<Vec<String>> {
+        let present = self.present_cloud_key().await?;
+        let mut others = self.cloud_keys()?;
+        others.remove(&present.to_public().to_string());
+        Ok([present]
+            .into_iter()
+            .chain(others.into_values())
+            .map(|key| key.to_string().expose_secret().into())
+            .collect())
     }
 
     #[expect(

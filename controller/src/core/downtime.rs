@@ -33,9 +33,9 @@ impl Core {
             self.replica.read(|state| state.storage_pools().values().filter(|_| asks(state)).map(|it| it.id).collect());
         let mut pools =
             join_all(pools.into_iter().map(|pool| async move { (pool, self.ask_ceph(pool, node, None).await) })).await;
-// A pool that is only being set up holds no host back.
-let is_used = |pool| self.replica.read(|state| state.volumes().values().any(|it| it.pool == pool));
-pools.retain(|(pool, answer)| answer.is_ok() || is_used(*pool));
+        // A pool that is only being set up holds no host back.
+        let is_used = |pool| self.replica.read(|state| state.volumes().values().any(|it| it.pool == pool));
+        pools.retain(|(pool, answer)| answer.is_ok() || is_used(*pool));
         let members = self.replica.survey().await.members;
         let newest = members.iter().filter_map(|it| it.applied).max().unwrap_or(0);
         let voter = |it: &MemberStatus| Voter {

@@ -24,6 +24,7 @@ const READS: [&str; 6] = ["Get", "List", "Explain", "Stream", "Suggest", "Quorum
 const PRESENT: &[(&[&str], &str)] = &[
     (&["GetParameter", "ListParameters", "GetTag", "ListTags"], "parameters have no history"),
     (&["ListSilences"], "a silence ends by the clock; the audit trail has earlier ones"),
+    (&["GetOffsite"], "what a fire would cost is reckoned from now"),
     (&["GetUpload"], "uploads have no history"),
     (&["GetVmUserData"], "user data has no history"),
     (&["ListDeletedVms"], "this is a list of past deletions already"),

@@ -13,7 +13,7 @@ use super::{
     machines::{cdrom, device_class, disk, hardware, nic, vm},
     networks::{floating, network, security},
     quorum::{node, node_run, operator, receiver, silence},
-    storage::{image, pool, snapshot, volume},
+    storage::{image, offsite, pool, snapshot, volume},
     tenants::{bill, invoice, parameter, ssh_key, user},
     view,
 };
@@ -371,6 +371,12 @@ calls! { |it, call|
     create_silence(CreateSilenceRequest) -> Silence = it.silence_create(call).await;
     list_silences(ListRequest) -> ListSilencesReply = it.silence_list(call).await;
     delete_silence(NamedRef) -> Done = it.do_change("DeleteSilence", call, silence::delete).await;
+    get_offsite(GetOffsiteRequest) -> Offsite = it.offsite_show(call).await;
+    set_offsite(SetOffsiteRequest) -> Offsite = it.offsite_set(call).await;
+    unset_offsite(UnsetOffsiteRequest) -> Done = it.do_change("UnsetOffsite", call, offsite::unset).await;
+    sync_offsite(SyncOffsiteRequest) -> Done = it.do_change("SyncOffsite", call, offsite::sync).await;
+    map_offsite_pool(MapOffsitePoolRequest) -> Done = it.do_change("MapOffsitePool", call, offsite::map_pool).await;
+    fetch_offsite(FetchOffsiteRequest) -> FetchOffsiteReply = it.offsite_fetch(call).await;
     start_node_run(StartNodeRunRequest) -> NodeRun = it.run_start(call).await;
     list_node_runs(ListRequest) -> ListNodeRunsReply = it.run_list(call).await;
     get_node_run(NamedRef) -> NodeRun = it.run_get(call).await;

@@ -1,12 +1,6 @@
 //! The quorum: join tokens, members, leader, checks and backups.
 
-use api::{
-    error::ApiError,
-    proto,
-    quorum_backup::{self, Header},
-    tls::AuthorityNumber,
-    token::JoinToken,
-};
+use api::{error::ApiError, proto, quorum_backup, tls::AuthorityNumber, token::JoinToken};
 use model::{Actor, CloudCommand, Command, ControllerId, Credential, JoinRole, Operation, State, invariant};
 use raft::{MembershipError, Role};
 use tokio::sync::Semaphore;
@@ -147,33 +141,7 @@ impl Service {
         let turn = ONE_CHECK.try_acquire();
         let turn = turn.map_err(|_| ApiError::overloaded("another check or backup runs on this controller"))?;
         self.core.note(&caller.sender(), Operation::BackUpQuorum).await?;
-        let core = self.core.clone();
-        let term = core.replica.leadership().term;
-        let copy = move || {
-            let made_at = core.replica.now();
-            let (mut state, index) = core.replica.read_indexed(|state, index| (state.clone(), index));
-            state.drain_changes();
-            invariant::check(&state)
-                .map_err(|broken| ApiError::new("failed", format!("the state is not sound: {broken}")))?;
-            // Waits for the archive to reach the state's index. A newer archive is harmless, because rows that the state does not
-            // refer to are not read.
-            tokio::runtime::Handle::current().block_on(core.applied(index))?;
-            let archive = core.replica.tables().archive().map_err(|error| ApiError::internal(error.to_string()))?;
-            let header = Header {
-                cluster: state.cluster().id.clone(),
-                epoch: state.quorum().epoch,
-                level: state.quorum().level,
-                index,
-                term,
-                hash: state.hash(),
-                made_at,
-                rows: (state.rows().count() + archive.len()) as u64,
-                ca_pem: core.credentials.identity().ca_pem,
-            };
-            Ok::<_, ApiError>((header, state, archive))
-        };
-        let copied = tokio::task::spawn_blocking(copy).await;
-        let (header, state, archive) = copied.map_err(|_| ApiError::internal("the backup was cut short"))??;
+        let (header, state, archive) = self.core.copy_state().await?;
         tracing::info!(user = caller.name, index = header.index, rows = header.rows, "the quorum is backed up");
         let (sender, pieces) = tokio::sync::mpsc::channel(PIECES_AHEAD);
         tokio::task::spawn_blocking(move || {

@@ -3,6 +3,7 @@
 pub(super) mod backup_files;
 pub(super) mod fetch;
 pub(super) mod image;
+pub(super) mod offsite;
 pub(super) mod pending_image;
 pub(super) mod pool;
 pub(super) mod rehearsal;

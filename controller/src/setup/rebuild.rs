@@ -60,6 +60,31 @@ pub async fn restore(
     fresh(&args.data)?;
     let read = tokio::task::spawn_blocking(move || quorum_backup::read(std::io::BufReader::new(backup), |_| {}));
     let backup = read.await?.context("the backup cannot be restored")?;
+    from_backup(args, backup, recovery, purpose, None).await
+}
+
+/// Works like [`restore`], from a restore point, and gives all hosts up.
+///
+/// # Errors
+/// As [`restore`].
+pub async fn restore_site(
+    args: InitArgs,
+    (found, access): (offsite::Found, offsite::Access),
+    recovery: RecoveryKey,
+    purpose: Purpose,
+) -> Result<InitOutcome> {
+    api::address::check(&args.advertise)?;
+    fresh(&args.data)?;
+    from_backup(args, found.backup, Some(recovery), purpose, Some((found.point, access))).await
+}
+
+async fn from_backup(
+    args: InitArgs,
+    backup: quorum_backup::Backup,
+    recovery: Option<RecoveryKey>,
+    purpose: Purpose,
+    site: Option<(offsite::Point, offsite::Access)>,
+) -> Result<InitOutcome> {
     ensure!(backup.format > 0 || recovery.is_none(), NO_KEY_IN_FORMAT_0);
     let (header, state) = (backup.header, backup.state);
     let is_trial = matches!(purpose, Purpose::Trial);
@@ -70,6 +95,13 @@ pub async fn restore(
     }
     if let Some(recovery) = recovery.filter(|_| !is_trial) {
         crate::core::cloud_keys::restore(&args.data, &state, &recovery)?;
+    }
+    let mut then = None;
+    if let Some((point, access)) = site {
+        let sealed = crate::core::cloud_keys::adopt(&args.data, &point.keys, access.keys.as_bytes())?;
+        let former = state.offsite().context("the point's state has no off-site store")?.config.clone();
+        let config = model::OffsiteConfig { url: access.bucket()?.url, region: access.region, sealed, ..former };
+        then = Some(Command::Offsite(model::OffsiteCommand::Restore { config, point: header.made_at }));
     }
     let id = state.next_founder();
     let identity = authority.issue(&id.to_string())?;
@@ -88,7 +120,8 @@ pub async fn restore(
         snapshot_every: args.snapshot_every.unwrap_or_else(snapshot_every),
         trial: is_trial,
     };
-    begin(&args.data, (state, backup.archive), header.term, &config, identity, Some((args.operator, digest))).await?;
+    begin(&args.data, (state, backup.archive), header.term, &config, identity, Some((args.operator, digest)), then)
+        .await?;
     Ok(InitOutcome { cluster: header.cluster, operator_token, ca_pem: authority.ca_pem, recovery_key })
 }
 
@@ -233,7 +266,7 @@ pub async fn recover(args: RecoverArgs) -> Result<Recovered> {
     let config = Config { epoch, ..old };
     authority.save(&building)?;
     identity.save(&building)?;
-    begin(&building, (remains.state, remains.archive), remains.last.term, &config, identity, None).await?;
+    begin(&building, (remains.state, remains.archive), remains.last.term, &config, identity, None, None).await?;
     fs::rename(&building, &ready)?;
     sync(&args.data)?;
     exchange(&args.data)?;
@@ -283,6 +316,7 @@ async fn begin(
     config: &Config,
     identity: Identity,
     operator: Option<(String, Digest)>,
+    then: Option<Command>,
 ) -> Result<()> {
     let start = Position { term: term + 1, leader: config.id, index: config.epoch * INDICES_PER_SECOND };
     let (place, address) = (data.to_owned(), config.advertise.clone());
@@ -299,10 +333,12 @@ async fn begin(
         address: config.advertise.clone(),
         operator,
     });
-    let command = rebuild;
-    let rebuilt =
-        replica.propose(Proposal { request: None, actor: Actor::System, command, basis: Default::default() }).await?;
-    rebuilt.applied.context("the quorum was not rebuilt")?;
+    for command in [rebuild].into_iter().chain(then) {
+        let rebuilt = replica
+            .propose(Proposal { request: None, actor: Actor::System, command, basis: Default::default() })
+            .await?;
+        rebuilt.applied.context("the quorum was not rebuilt")?;
+    }
     bind_key(&replica, &credentials).await?;
     replica.shutdown().await;
     config.save(data)

@@ -51,7 +51,7 @@ pub const CALLS: [(CallRight, &[&str]); 9] = [
     (CallRight::ReadAll, &[
         "ExplainVm", "GetFloatingPool", "ListNodes", "GetNode", "GetDrain", "SuggestMoves", "GetRecovery",
         "ListSetAside", "QuorumStatus", "GetStoragePool", "ListBills", "GetNodeStats",
-        "ListSilences", "ListNodeRuns", "GetNodeRun",
+        "ListSilences", "ListNodeRuns", "GetNodeRun", "GetOffsite",
     ]),
     (CallRight::ReadAsOperator, &[
         "GetAuthority",
@@ -102,11 +102,12 @@ pub const CALLS: [(CallRight, &[&str]); 9] = [
         "EndRefounding",
         "CreateStoragePool", "SetStoragePool", "DeleteStoragePool",
         "CreateDeviceClass", "SetDeviceClass", "SetDeviceQuota", "AddDeviceUnit", "RemoveDeviceUnit", "DeleteDeviceClass",
-        "CreateSilence", "DeleteSilence", "CancelNodeRun", "PinVm",
+        "CreateSilence", "DeleteSilence", "CancelNodeRun", "PinVm", "UnsetOffsite", "SyncOffsite", "MapOffsitePool",
     ]),
     (CallRight::Operator, &[
         "RebootNode", "SaveSetAside", "DeleteSetAside", "QuorumCheck", "BackUpQuorum", "UpgradeQuorum", "AddVoter",
         "RemoveController", "TransferLeader", "AcceptClock", "ExchangeAuthority", "CreateInvitation", "StartNodeRun",
+        "SetOffsite", "FetchOffsite",
     ]),
 ];
 

@@ -3,10 +3,12 @@
 pub(super) mod backup;
 pub(super) mod chain;
 pub(super) mod image;
+mod offsite;
 pub(super) mod pending_image;
 pub(super) mod pool;
 pub(super) mod rehearsal;
 pub(super) mod schedule;
+mod site_loss;
 pub(super) mod snapshot;
 pub(super) mod upload;
 pub(super) mod volume;

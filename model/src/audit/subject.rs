@@ -173,6 +173,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::DeviceClass(command) => of_device_class(state, command),
         Of::Alert(command) => super::upkeep::of_alert(&see, command)?,
         Of::Upkeep(command) => super::upkeep::of(&see, command)?,
+        Of::Offsite(command) => super::upkeep::of_offsite(&see, command)?,
         Of::Node(N::Label { node, .. }) => ("node label", see.node(*node)),
         Of::Node(N::Cordon { node, cordoned: true }) => ("node cordon", see.node(*node)),
         Of::Node(N::Cordon { node, cordoned: false }) => ("node uncordon", see.node(*node)),

@@ -1,4 +1,4 @@
-//! What the audit trail says of receivers, silences and runs.
+//! What the audit trail says of receivers, silences, runs and the off-site store.
 
 use super::{
     facts::{of_vm, set},
@@ -67,6 +67,26 @@ pub(super) fn of(see: &Sight, command: &UpkeepCommand) -> Option<(&'static str, 
         | C::NoteCeph { .. }
         | C::MoveByLoad { .. } => return None,
     })
+}
+
+pub(super) fn of_offsite(see: &Sight, command: &crate::OffsiteCommand) -> Option<(&'static str, Subject)> {
+    use crate::OffsiteCommand as C;
+    let facts = see.state.offsite().map(|it| &it.config).map(|it| {
+        vec![
+            ("url", it.url.clone()),
+            ("lock", crate::quantity::duration_text(it.lock_millis)),
+            ("bytes a second", it.bytes_per_second.to_string()),
+        ]
+    });
+    let (action, name) = match command {
+        C::Set { .. } => ("offsite set", "offsite".into()),
+        C::Unset { .. } => ("offsite unset", "offsite".into()),
+        C::Ask { drill } => (if *drill { "offsite drill" } else { "offsite sync" }, "offsite".into()),
+        C::MapPool { from, .. } => ("offsite map-pool", from.to_string()),
+        C::Fetch { chain } => ("offsite fetch", chain.last().map(|it| it.0.name.clone()).unwrap_or_default()),
+        C::Restore { .. } | C::Note { .. } => return None,
+    };
+    Some((action, named(&name, facts)))
 }
 
 fn made(see: &Sight) -> u64 {

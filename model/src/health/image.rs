@@ -50,6 +50,9 @@ fn of_copies(state: &State, image: &Image) -> Health {
             };
             (format!("{} {are} lost", names(&lost)), format!("Bring {} back.{anew}", names(&lost)), true)
         }
+        [] if there.is_empty() && state.is_only_offsite(image.id) => {
+            return Health::new(Grade::Down, "it is on its way from the off-site store".to_owned());
+        }
         [] if there.is_empty() => {
             let asked = |node: &Node| matches!(image.replicas.get(&node.id), Some(ReplicaState::Lost(_)));
             let (why, remedy) = match state.bucket_hosts().map(asked).min() {

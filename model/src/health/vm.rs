@@ -67,6 +67,7 @@ pub fn next_try(state: &State, vm: &Vm) -> String {
         Some(host) => format!("when {} is back", host.name),
         None if vm.retry_at.is_some() => String::new(),
         None if state.may_be_elsewhere(vm.id).is_some() => "when all nodes have reported".into(),
+        None if state.awaits_download(vm).is_some() => "when its disk is here".into(),
         None => "when there is room".into(),
     }
 }

@@ -16,7 +16,8 @@ pub(super) fn overdue(state: &State, now: Timestamp) -> impl Iterator<Item = Com
 /// Gives the waiting jobs to hosts, fences first.
 pub(super) fn place(state: &State, now: Timestamp) -> Vec<Command> {
     let is_due = |job: &&StorageJob| job.retry_at.is_none_or(|at| at <= now) && state.wants_worker(job);
-    let mut due: Vec<&StorageJob> = state.storage_jobs().values().filter(is_due).collect();
+    let has_source = |job: &&StorageJob| !state.image_of_job(job).is_some_and(|image| state.is_only_offsite(image));
+    let mut due: Vec<&StorageJob> = state.storage_jobs().values().filter(is_due).filter(has_source).collect();
     if due.is_empty() || state.rebuilding_is_open().is_some() {
         return Vec::new();
     }

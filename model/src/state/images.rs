@@ -106,7 +106,11 @@ impl State {
     }
     pub(crate) fn remove_image(&mut self, id: ImageId) {
         self.unindex_image(id);
-        self.images.remove(&id, &mut self.hash);
+        if let Some(row) = self.images.remove(&id, &mut self.hash)
+            && !self.index.images_by_digest.contains_key(&row.digest)
+        {
+            self.remove_offsite_file(row.digest);
+        }
     }
     fn unindex_image(&mut self, id: ImageId) {
         let Some(row) = self.images.get(&id) else { return };

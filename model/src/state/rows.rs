@@ -1,9 +1,26 @@
 //! Stores and removes the rows that no host has to know of.
 
 use super::{State, forget};
-use crate::{Credit, Digest, Meter, Parameter, RequestId, Resource, TenantId, Upload, Tenant, User, NodeId};
+use crate::{Credit, Digest, Meter, NodeId, Parameter, RequestId, Resource, Tenant, TenantId, Token, Upload, User};
 
 impl State {
+    pub(crate) fn remove_offsite(&mut self) {
+        self.settle_offsite();
+        self.offsite_stores.remove(&0, &mut self.hash);
+        for digest in self.offsite_files.iter().map(|(digest, _)| *digest).collect::<Vec<_>>() {
+            self.remove_offsite_file(digest);
+        }
+    }
+    pub(crate) fn remove_offsite_file(&mut self, digest: Digest) {
+        self.offsite_files.remove(&digest, &mut self.hash);
+    }
+    /// Ends a restore from the off-site store, and drops its report.
+    pub(crate) fn settle_offsite(&mut self) {
+        self.offsite_stores.update(&0, |it| (it.is_unsettled, it.restored_from) = (false, None));
+        for resource in self.restored.iter().map(|(resource, _)| *resource).collect::<Vec<_>>() {
+            self.restored.remove(&resource, &mut self.hash);
+        }
+    }
     pub(crate) fn put_tenant(&mut self, row: Tenant) {
         self.index.add_tenant(&row);
         self.tenants.put(row.id, row);

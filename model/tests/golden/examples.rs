@@ -117,7 +117,18 @@ fn unattended() -> impl Iterator<Item = Command> {
         U::Pin { vm, pinned: true },
         U::MoveByLoad { vm, to: node, why: name() },
     ];
-    alerts.map(Command::Alert).into_iter().chain(upkeep.map(Command::Upkeep))
+    let config =
+        || OffsiteConfig { url: name(), region: name(), sealed: vec![1], lock_millis: 60_000, bytes_per_second: 0 };
+    let offsite = [
+        OffsiteCommand::Set { config: config() },
+        OffsiteCommand::Unset { force: true },
+        OffsiteCommand::Ask { drill: true },
+        OffsiteCommand::MapPool { from: StoragePoolId(1), to: StoragePoolId(2) },
+        OffsiteCommand::Fetch { chain: Vec::new() },
+        OffsiteCommand::Restore { config: config(), point: Timestamp(5) },
+        OffsiteCommand::Note { url: name(), news: OffsiteNews::Rehearse(ImageId(1)) },
+    ];
+    alerts.map(Command::Alert).into_iter().chain(upkeep.map(Command::Upkeep)).chain(offsite.map(Command::Offsite))
 }
 
 fn entry(i: u64, command: Command) -> Entry {

@@ -85,7 +85,10 @@ fn moves(
     cloud.done(Command::Upkeep(UpkeepCommand::SetRebalance { mode: Rebalance::Auto }));
     let tenant = cloud.state.tenants().values().next().unwrap().clone();
     let size = Capacity { vcpus: 99, memory_bytes: 1 << 40, disk_bytes: 1 << 40 };
-    cloud.done(Command::Tenant(TenantCommand::SetQuota { tenant: tenant.id, quota: Quota { vms: 9, size, ..tenant.quota } }));
+    cloud.done(Command::Tenant(TenantCommand::SetQuota {
+        tenant: tenant.id,
+        quota: Quota { vms: 9, size, ..tenant.quota },
+    }));
     for n in 0..6 {
         let Ok(Reply::Vm(vm)) = cloud.apply(create(&format!("m{n}"), "tiny", MachineSpec::default())) else { panic!() };
         cloud.done(Command::Vm(VmCommand::Place { vm, node: NodeId(1) }));

@@ -22,16 +22,13 @@ use api::error::ApiError;
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use model::{Assignment, DesiredImage, Digest, HostProblem, NodeId, Timestamp};
+use offsite::s3::{self, OBJECT_BYTES, S3};
 use serde::{Deserialize, Serialize};
 use storage::images::{ImageError, ImageStore};
 use tokio::{io::AsyncReadExt, sync::watch, task::spawn_blocking, time::sleep};
 use tonic::Status;
 
-use super::{
-    CHUNK_BYTES, lock,
-    s3::{self, OBJECT_BYTES, S3},
-    upkeep::SCRUB_PERIOD,
-};
+use super::{CHUNK_BYTES, lock, upkeep::SCRUB_PERIOD};
 use crate::{clock, durable};
 
 #[cfg(test)]

@@ -89,6 +89,10 @@ impl Cluster {
         self.agents[agent].process.as_ref().is_some_and(|process| runs(process.pid(), &self.binary))
     }
 
+    pub fn agent_pid(&self, agent: usize) -> Option<u32> {
+        self.agents[agent].process.as_ref().map(|process| process.pid())
+    }
+
     /// Gives the agent's host a guard of its own, as a real host has one.
     ///
     /// # Errors

@@ -73,12 +73,28 @@ impl Cluster {
     /// # Errors
     /// When it runs, or the backup is refused.
     pub fn restore(&mut self, controller: usize, backup: &Path) -> anyhow::Result<()> {
+        self.restore_with(controller, &["--from-backup", &backup.display().to_string()])
+    }
+
+    /// Ends all processes, and deletes the hosts' directories.
+    pub fn lose_site(&mut self) -> anyhow::Result<()> {
+        (0..self.size()).try_for_each(|controller| self.kill(controller).map(drop))?;
+        for agent in 0..self.agents.len() {
+            self.cut_power(agent)?;
+            std::fs::remove_dir_all(self.agent_data(agent))?;
+        }
+        self.agents.clear();
+        Ok(())
+    }
+
+    /// Works like `restore`, from the source that these options name.
+    pub fn restore_with(&mut self, controller: usize, source: &[&str]) -> anyhow::Result<()> {
         anyhow::ensure!(self.controllers[controller].process.is_none(), "it runs");
         std::fs::remove_dir_all(&self.controllers[controller].data)?;
         let mut arguments = self.place(&self.controllers[controller], "init");
-        let (backup, key) = (backup.display().to_string(), format!("@{}", self.recovery_file().display()));
-        let from = ["--operator", "operator", "--from-backup", &backup, "--recovery-key", &key].map(str::to_owned);
-        arguments.extend(from);
+        let key = format!("@{}", self.recovery_file().display());
+        arguments
+            .extend(["--operator", "operator", "--recovery-key", &key].iter().chain(source).map(|it| it.to_string()));
         self.once(self.controllers[controller].host, &arguments)?;
         let data = self.controllers[controller].data.clone();
         self.take_access(&data)?;
@@ -202,7 +218,7 @@ impl Cluster {
     }
 
     /// Adds an agent with the simulated hypervisor.
-    pub(super) async fn add_agent(&mut self) -> anyhow::Result<()> {
+    pub async fn add_agent(&mut self) -> anyhow::Result<()> {
         let token = self.join_token("agent").await?;
         let number = self.agents.len();
         let host = self.next_host()?;

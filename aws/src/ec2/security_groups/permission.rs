@@ -18,7 +18,7 @@ pub(super) async fn take(cx: &Call, group: &str, is_ingress: bool) -> Result<Vec
     let mut rules = if is_ingress { take_top(cx, group).await? } else { Vec::new() };
     for permission in cx.each("IpPermissions") {
         permission.refuse("PrefixListIds", NO_PREFIX_LISTS)?;
-let before = rules.len();
+        let before = rules.len();
         let traffic = take_traffic(&permission)?;
         let rule = |peer: &Params| SecurityRule {
             traffic: traffic.clone(),
@@ -35,9 +35,9 @@ let before = rules.len();
             let group_id = take_peer(cx, &peer, group).await?;
             rules.push(SecurityRule { group_id, ..rule(&peer) });
         }
-if rules.len() == before {
-return Err(Error::missing(&permission.name("IpRanges")));
-}
+        if rules.len() == before {
+            return Err(Error::missing(&permission.name("IpRanges")));
+        }
     }
     Ok(rules)
 }

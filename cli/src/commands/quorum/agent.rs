@@ -16,8 +16,8 @@ use clap::{Args, Subcommand, ValueEnum};
 use nodeagent::{
     agent::{self, AgentConfig, DEFAULT_IMAGE_RESERVE_BYTES, HypervisorChoice},
     guard::{self, GuardConfig, supervisor::GuardProgram},
-    images::s3::S3,
 };
+use offsite::s3::S3;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

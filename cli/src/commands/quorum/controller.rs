@@ -29,10 +29,12 @@ pub enum ControllerCommand {
         #[arg(long, default_value = "admin")]
         operator: String,
         /// Restores the cloud from this backup, with this machine as its only controller; the operator gets a new token
-        #[arg(long, value_name = "FILE", requires = "purpose")]
+        #[arg(long, value_name = "FILE", requires = "purpose", group = "source")]
         from_backup: Option<PathBuf>,
-        /// With --from-backup: recovery key that 'controller init' printed when the cloud was created, or @FILE
-        #[arg(long, value_name = "KEY", requires = "from_backup", groups = ["root", "purpose"])]
+        #[command(flatten)]
+        site: SiteArgs,
+        /// For a restore: recovery key that 'controller init' printed when the cloud was created, or @FILE
+        #[arg(long, value_name = "KEY", requires = "source", groups = ["root", "purpose"])]
         recovery_key: Option<String>,
         /// With --from-backup: create a new recovery key, because the old one is lost or the backup is of format 0; each
         /// host must then run 'trefoil agent rejoin'
@@ -170,12 +172,13 @@ impl ControllerCommand {
 ///
 /// # Errors
 /// As the controller tells them.
-pub async fn run(command: ControllerCommand, format: Format) -> Result<()> {
+pub async fn run(command: ControllerCommand, at: Option<api::At>, format: Format) -> Result<()> {
     match command {
         ControllerCommand::Init {
             location,
             operator,
             from_backup,
+            site,
             recovery_key,
             new_recovery_key,
             trial,
@@ -183,7 +186,15 @@ pub async fn run(command: ControllerCommand, format: Format) -> Result<()> {
         } => {
             let root = Root::given(recovery_key, new_recovery_key)?.or(trial.then_some(Root::New));
             let purpose = if trial { Purpose::Trial } else { Purpose::Real(overrides.into()) };
-            init(location, operator, from_backup.zip(root), purpose, format).await
+            // Reads before changing the user: the controller's user can rarely read these files.
+            let source = match (from_backup, site.from_offsite, root.and_then(Root::key)) {
+                (Some(file), _, key) => {
+                    Source::Backup(File::open(&file).with_context(|| format!("cannot read {}", file.display()))?, key)
+                }
+                (_, Some(url), Some(key)) => Source::Site(Box::new(site.bucket.find(&url, &key, at).await?), key),
+                _ => Source::Nothing,
+            };
+            init(location, operator, source, purpose, format).await
         }
         ControllerCommand::Join { location, token } => join(location, &token, format).await,
         ControllerCommand::Run { data, http, http_certificate, http_key, http_url, oidc, .. } => {
@@ -248,29 +259,45 @@ fn line_text(line: &Value) -> String {
     }
 }
 
+/// What a new quorum is made from.
+enum Source {
+    Nothing,
+    Backup(File, Option<api::tls::RecoveryKey>),
+    Site(Box<(offsite::Found, offsite::Access)>, api::tls::RecoveryKey),
+}
+
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("of_site").multiple(true).args(["keys", "region", "old_site_is_off"]).requires("from_offsite"))]
+pub struct SiteArgs {
+    /// Restore a lost site's cloud from this off-site store, and give up all its hosts; --at chooses an earlier point
+    #[arg(long, value_name = "URL", group = "source", requires_all = ["keys", "recovery_key", "old_site_is_off"])]
+    pub from_offsite: Option<String>,
+    #[command(flatten)]
+    pub bucket: crate::commands::storage::offsite::bucket::BucketArgs,
+    /// Confirm that the old site's hosts are off and stay so; otherwise machines run twice
+    #[arg(long)]
+    old_site_is_off: bool,
+}
+
 async fn init(
     location: LocationArgs,
     operator: String,
-    backup: Option<(PathBuf, Root)>,
+    source: Source,
     purpose: Purpose,
     format: Format,
 ) -> Result<()> {
-    // Open the backup before changing the user: the controller's user can rarely read it.
-    let open = |(file, root): (PathBuf, Root)| {
-        let opened = File::open(&file).with_context(|| format!("cannot read {}", file.display()))?;
-        anyhow::Ok((opened, root))
-    };
-    let backup = backup.map(open).transpose()?;
     become_owner(&location.data)?;
     let name = crate::commands::name_or_host(location.name)?;
     let (data, listen, advertise) = (location.data.clone(), location.listen, location.advertise.clone());
     let (timing, snapshot_every) = (location.timing.into(), location.snapshot_every);
     let to = operator.clone();
     let args = InitArgs { data, name, listen, advertise, operator: to, timing, snapshot_every };
-    let replaces = backup.is_some();
-    let made = match backup {
-        None => controller::init(args).await?,
-        Some((backup, root)) => controller::restore(args, backup, root.key(), purpose).await?,
+    let replaces = !matches!(source, Source::Nothing);
+    let point = if let Source::Site(found, _) = &source { Some(found.0.point.made_at) } else { None };
+    let made = match source {
+        Source::Nothing => controller::init(args).await?,
+        Source::Backup(backup, key) => controller::restore(args, backup, key, purpose).await?,
+        Source::Site(found, key) => controller::restore_site(args, *found, key, purpose).await?,
     };
     let data = std::path::absolute(&location.data)?;
     let file = data.join("client.toml");
@@ -290,13 +317,16 @@ async fn init(
         "ca_pem": made.ca_pem,
         "config": file,
         "recovery_key": made.recovery_key,
+        "point_at_millis": point,
         "trial": matches!(purpose, Purpose::Trial),
     });
     output::print(format, &told, || {
         let head = format!("cloud {} made; its operator '{operator}' uses --config {file}", made.cluster);
         match &made.recovery_key {
             None if matches!(purpose, Purpose::Trial) => format!("{head}\nit is a trial, and reaches no host"),
-            None => head,
+            None => point.map_or(head.clone(), |at| {
+                format!("{head}\nit is restored from the point of {}", api::moment::moment_text(at))
+            }),
             Some(key) if replaces => format!("{head}\n{}", new_key(key, file.as_ref())),
             Some(key) => format!("{head}\nrecovery key: {key}\n{KEEP}"),
         }

@@ -12,8 +12,8 @@ use crate::{
     output::Rows,
 };
 
-const TEXT_SETTINGS: [&str; 6] =
-    [CPU_MODEL, MACHINE_TYPE, STORAGE_POOL, "default-flavor", "default-image", "aws-region"];
+const TEXT_SETTINGS: [&str; 7] =
+    [CPU_MODEL, MACHINE_TYPE, STORAGE_POOL, "default-flavor", "default-image", "aws-region", "rebalance"];
 
 #[derive(Debug, Subcommand)]
 pub enum SettingCommand {

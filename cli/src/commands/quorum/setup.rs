@@ -55,6 +55,11 @@ pub struct SetupArgs {
     /// Join the cloud that printed this token, or @FILE; its first three machines become controllers, and all become hosts
     #[arg(long, value_name = "TOKEN")]
     join: Option<String>,
+    #[command(flatten)]
+    site: super::controller::SiteArgs,
+    /// With --from-offsite: the cloud's recovery key, or @FILE
+    #[arg(long, value_name = "KEY", requires = "from_offsite", conflicts_with = "join")]
+    recovery_key: Option<String>,
     /// IP address at which the other machines reach this one [default: that of the default route; with --join, that of the route
     /// to the controllers]
     #[arg(long, value_name = "IP")]
@@ -86,6 +91,25 @@ pub struct SetupArgs {
 }
 
 impl SetupArgs {
+    /// Returns the options of `controller init`, and its secret input.
+    fn founding(&self, at: Option<api::At>) -> Result<(Vec<String>, String)> {
+        let until = crate::commands::storage::offsite::bucket::until(at)?.map(api::moment::moment_text);
+        let (site, mut options) = (&self.site, vec![format!("--timing={}", self.timing())]);
+        if site.from_offsite.is_some() {
+            let given = [
+                ("from-offsite", &site.from_offsite),
+                ("keys", &site.bucket.keys),
+                ("region", &site.bucket.region),
+                ("at", &until),
+            ];
+            options.extend(given.iter().filter_map(|(name, value)| Some(format!("--{name}={}", value.as_ref()?))));
+            options.extend(["--old-site-is-off".into(), "--recovery-key=@/dev/stdin".into()]);
+        }
+        let key =
+            self.recovery_key.as_deref().map(crate::commands::storage::offsite::bucket::recovery_key).transpose()?;
+        Ok((options, key.map(|key| key.to_text()).unwrap_or_default()))
+    }
+
     fn timing(&self) -> String {
         self.timing.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
@@ -93,15 +117,15 @@ impl SetupArgs {
 
 /// # Errors
 /// The failure of the first step that cannot be done.
-pub async fn run(args: &SetupArgs, format: Format) -> Result<()> {
+pub async fn run(args: &SetupArgs, at: Option<api::At>, format: Format) -> Result<()> {
     let text = args.join.as_deref().map(text_or_file).transpose()?;
     let invitation = text.as_deref().map(invitation::decode).transpose()?;
     ensure!(Uid::effective().is_root(), ApiError::forbidden("'trefoil setup' needs root"));
     units::must_be_installed()?;
     let _alone = lock()?;
     let mut report = Report::default();
-    let done = set_up(args, invitation.as_ref(), format, &mut report).await;
-    if done.is_err() && founding::unshown().is_some() {
+    let done = set_up(args, at, invitation.as_ref(), format, &mut report).await;
+    if done.is_err() && founding::unshown().is_some_and(|made| made.recovery_key.is_some()) {
         eprintln!("The recovery key is not lost: 'trefoil setup' prints it when it succeeds.");
     }
     done?;
@@ -109,10 +133,16 @@ pub async fn run(args: &SetupArgs, format: Format) -> Result<()> {
     let text = if format == Format::Json { serde_json::to_string_pretty(&report)? } else { report.text() };
     let mut out = std::io::stdout().lock();
     writeln!(out, "{text}").and_then(|()| out.flush()).context("cannot write the output")?;
-    if report.recovery_key.is_some() { founding::forget() } else { Ok(()) }
+    if report.join_command.is_some() { founding::forget() } else { Ok(()) }
 }
 
-async fn set_up(args: &SetupArgs, invitation: Option<&Config>, format: Format, report: &mut Report) -> Result<()> {
+async fn set_up(
+    args: &SetupArgs,
+    at: Option<api::At>,
+    invitation: Option<&Config>,
+    format: Format,
+    report: &mut Report,
+) -> Result<()> {
     let before = Machine::read()?;
     let founds = invitation.is_none() && before.cluster().is_none();
     let needs_join = "--no-controller needs --join: the first machine of a cloud is a controller";
@@ -122,7 +152,8 @@ async fn set_up(args: &SetupArgs, invitation: Option<&Config>, format: Format, r
     examine(may_control || before.controller.is_some(), args, format, report)?;
     if founds {
         let address = address::choose(args.address, &[], report)?;
-        founding::found(&before.name(args.name.as_deref())?, address, &args.timing(), report)?;
+        args.site.from_offsite.iter().for_each(|_| eprintln!("reading the restore point"));
+        founding::found(&before.name(args.name.as_deref())?, address, &args.founding(at)?, report)?;
     }
     let machine = Machine::read()?;
     if machine.controller.is_some() {
@@ -130,6 +161,15 @@ async fn set_up(args: &SetupArgs, invitation: Option<&Config>, format: Format, r
     }
     let access = access::obtain(&machine, invitation, args.name.as_deref(), format, report).await?;
     let (context, name) = (&access.context, access.name.clone());
+    if args.site.from_offsite.is_some()
+        && read!(context, get_offsite, api::proto::GetOffsiteRequest {})?.restored_from_millis == 0
+    {
+        return Err(ApiError::new(
+            "precondition",
+            "this machine belongs to a cloud already, and a restore needs an empty one",
+        )
+        .into());
+    }
     let joins = roles::Joins { args, machine: &machine, name: &name, context };
     if machine.controller.is_none() && may_control && joins.controller(report).await? {
         units::start_controller(report)?;
@@ -166,7 +206,7 @@ async fn set_up(args: &SetupArgs, invitation: Option<&Config>, format: Format, r
     if let Some(made) = founding::unshown().filter(|made| made.cluster == report.cluster) {
         let timing = if args.timing() == "lan" { String::new() } else { format!(" --timing {}", args.timing()) };
         report.join_command = Some(invitation::issue(INVITATION, context).await?.command + &timing);
-        report.recovery_key = Some(made.recovery_key);
+        (report.recovery_key, report.point_at_millis) = (made.recovery_key, made.point_at_millis);
     }
     Ok(())
 }

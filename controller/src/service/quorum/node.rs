@@ -64,14 +64,14 @@ impl Service {
             // Nothing more goes down with a host that is away already.
             if !node.maintenance && matches!(node.state, NodeState::Up | NodeState::AgentAway) {
                 warning = self.go_down(&call.caller, &node, call.body.force).await?;
-claimed = Some(node.id);
+                claimed = Some(node.id);
             }
         }
         let changed = self.change_node("MaintainNode", &call, &call.body.name, command).await;
-if let Some(node) = claimed.filter(|_| !changed.as_ref().is_ok_and(|it| it.maintenance)) {
-self.stay_up(node).await;
-}
-Ok(proto::Node { warning, ..changed? })
+        if let Some(node) = claimed.filter(|_| !changed.as_ref().is_ok_and(|it| it.maintenance)) {
+            self.stay_up(node).await;
+        }
+        Ok(proto::Node { warning, ..changed? })
     }
 
     pub(in crate::service) async fn node_label(
@@ -125,7 +125,7 @@ Ok(proto::Node { warning, ..changed? })
         tracing::info!(user = caller.name, node = %target.node, "asked to reboot a node");
         let asked = transfer::reboot(&self.core, &target, body.grace_millis).await;
         if asked.as_ref().is_err_and(|error| error.code == "precondition") {
-self.stay_up(node.id).await;
+            self.stay_up(node.id).await;
         }
         asked?;
         let (node, _) = self.core.read(false.into(), |state| self.node_shown(state, &body.name)).await?;

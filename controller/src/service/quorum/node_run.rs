@@ -30,10 +30,10 @@ impl Service {
         Ok(warning)
     }
 
-/// Takes a downtime back. If that fails, it ends by its time limit.
-pub(super) async fn stay_up(&self, node: NodeId) {
-let _ = self.core.propose(model::Actor::System, Command::Upkeep(UpkeepCommand::StayUp { node })).await;
-}
+    /// Takes a downtime back. If that fails, it ends by its time limit.
+    pub(super) async fn stay_up(&self, node: NodeId) {
+        let _ = self.core.propose(model::Actor::System, Command::Upkeep(UpkeepCommand::StayUp { node })).await;
+    }
 
     async fn may_go_down(&self, node: &Node, otherwise: &str) -> Result<(bool, String), ApiError> {
         let (findings, now) = (self.core.findings(Some(node.id)).await, self.core.replica.now());

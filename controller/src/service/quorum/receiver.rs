@@ -31,7 +31,9 @@ impl Service {
         receiver.unconfirmed = code.as_ref().map(|code| Digest::of(code.as_bytes()));
         if code.is_some() {
             if !self.core.replica.read(|state| state.receivers_of(OPERATORS).any(|(_, it)| it.for_tenants)) {
-                return Err(ApiError::invalid("mail needs a server, and the operators have set none for tenants").about("mail"));
+                return Err(
+                    ApiError::invalid("mail needs a server, and the operators have set none for tenants").about("mail")
+                );
             }
             self.may_send(&call.caller)?;
         }

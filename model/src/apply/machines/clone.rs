@@ -138,7 +138,7 @@ impl State {
     }
 
     /// Gives up the copies that a lost host was making for clones, and fails those.
-    pub(super) fn fail_clones_of_host(&mut self, node: NodeId) {
+    pub(in crate::apply) fn fail_clones_of_host(&mut self, node: NodeId) {
         let why = format!("its host {} was lost", self.nodes.get(&node).map_or("", |node| &node.name));
         let copied = self.vms_on_node(node).filter_map(|vm| Some((vm.copies_for()?, vm.clone())));
         for (clone, mut source) in copied.collect::<Vec<_>>() {

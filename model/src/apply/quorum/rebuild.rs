@@ -84,6 +84,7 @@ impl State {
         self.ask_anew_for_vnis(m.index);
         self.doubt_storage();
         self.abandon_runs(m);
+        self.unsettle_offsite(m);
         self.only_controller(m, &founder, known.unwrap_or(m.now));
         if let Some((name, token)) = founder.operator {
             self.put_user(User::new(name, Role::Operator, *token, m.now, None));
@@ -223,6 +224,14 @@ impl State {
 
     /// Ends a rebuilding without waiting for more hosts. Hosts then set unknown guests aside, as always.
     pub(in crate::apply) fn end_rebuilding(&mut self) -> Applied {
+        if let Some(pool) = self.unmapped_pools().next() {
+            let why = format!(
+                "no host reaches storage pool {}; if it is lost, run 'trefoil offsite map-pool' first",
+                pool.name
+            );
+            return Err(crate::Cause::NoPoolAccess.refusal(why));
+        }
+        self.settle_offsite();
         if self.quorum().rebuilding.is_some() {
             self.put_quorum(Quorum { rebuilding: None, ..self.quorum().clone() });
             self.renumber_all();

@@ -51,7 +51,8 @@ impl State {
 
     /// Ends the runs of a backup. The lost quorum may have gone on with them, and nobody wants a second reboot.
     pub(super) fn abandon_runs(&mut self, m: EntryContext) {
-        let open: Vec<u64> = self.node_runs.iter().filter(|(_, run)| run.ended_at.is_none()).map(|(number, _)| *number).collect();
+        let open: Vec<u64> =
+            self.node_runs.iter().filter(|(_, run)| run.ended_at.is_none()).map(|(number, _)| *number).collect();
         for number in open {
             self.node_runs.update(&number, |run| {
                 (run.failure, run.stage, run.stage_since) = ("the quorum was rebuilt".into(), RunStage::Release, m.now);

@@ -253,6 +253,11 @@ impl State {
 
     /// The newest backup from which the machine could be made again if its host were lost now.
     pub fn safe_backup(&self, vm: &Vm) -> Option<&Image> {
+        self.newest_backup(vm, |image| self.is_safe(image, vm))
+    }
+
+    /// Returns the newest of the usable backups that a recovery may take.
+    pub(crate) fn newest_backup(&self, vm: &Vm, is_usable: impl Fn(&Image) -> bool) -> Option<&Image> {
         // A recovery must not undo a revert, nor revert to a snapshot unasked. So only the snapshot of the last revert counts.
         let counts = |image: &Image| match vm.backups.reverted {
             Some(reverted) if image.id <= reverted.last_image => image.id == reverted.snapshot,
@@ -260,8 +265,8 @@ impl State {
         };
         // That one counts even if it was deleted, as long as the disk stands on it.
         let hidden = self.images.get(&vm.base()).filter(|it| it.hidden && it.backup.is_some_and(|of| of.vm == vm.id));
-        let newest = self.backups_of(vm.id).rev().find(|image| counts(image) && self.is_safe(image, vm));
-        newest.into_iter().chain(hidden.filter(|image| counts(image) && self.is_safe(image, vm))).max_by_key(|it| it.id)
+        let newest = self.backups_of(vm.id).rev().find(|image| counts(image) && is_usable(image));
+        newest.into_iter().chain(hidden.filter(|image| counts(image) && is_usable(image))).max_by_key(|it| it.id)
     }
 
     /// Returns whether a good copy of the backup, and of each parent, is on a host that is neither lost nor the VM's own.

@@ -70,7 +70,8 @@ impl State {
             let used = self.vms_of_image(*id) > 0
                 || self.index.storage.from_image.contains_key(id)
                 || self.index.vms_by_medium.contains_key(id)
-                || self.index.rehearsing.contains(id);
+                || self.index.rehearsing.contains(id)
+                || self.is_kept_for_offsite(*id);
             if !used && self.increments_of(*id).all(|child| gone.contains(&child.id)) {
                 gone.insert(*id);
             }

@@ -121,7 +121,7 @@ impl State {
         self.pool(id).ok_or_else(|| check::missing(Noun::StoragePool, id))
     }
 
-    fn ceph_pool(&self, id: StoragePoolId) -> Result<StoragePool, Rejection> {
+    pub(super) fn ceph_pool(&self, id: StoragePoolId) -> Result<StoragePool, Rejection> {
         if id.is_local() {
             return Err(check::invalid("storage_pool", StoragePool::LOCAL_NAME, "a Ceph pool: 'local' is built in"));
         }

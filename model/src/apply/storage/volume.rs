@@ -286,7 +286,7 @@ impl State {
         Ok(Reply::Volume(id))
     }
 
-    fn has_room_for_image(&self, tenant: TenantId, asked: u64) -> Result<(), Rejection> {
+    pub(super) fn has_room_for_image(&self, tenant: TenantId, asked: u64) -> Result<(), Rejection> {
         let owner = self.tenants.get(&tenant).ok_or_else(|| check::missing(Noun::Tenant, tenant))?;
         let (limit, used) = (Self::limit(owner.quota.image_bytes), self.usage(tenant).image_bytes);
         if used.saturating_add(asked) <= limit {

@@ -25,9 +25,18 @@ fn stopping_is_the_button_then_the_plug() {
         let told = steps(&desired, &with(ready(), 7, off));
         assert!(told.iter().all(|step| matches!(step, Step::Report(Report::Vm(report)) if report.retry)), "{told:?}");
     }
-let mut stuck = with(ready(), 7, ObservedPower::Suspended);
-stuck.failures.insert(Subject::Vm(VmId(1)), Failure { count: 2, generation: desired.generation, not_before_millis: 0, permanent: false, reason: String::new() });
-check(&desired, &stuck, &["power off vm-1"]);
+    let mut stuck = with(ready(), 7, ObservedPower::Suspended);
+    stuck.failures.insert(
+        Subject::Vm(VmId(1)),
+        Failure {
+            count: 2,
+            generation: desired.generation,
+            not_before_millis: 0,
+            permanent: false,
+            reason: String::new(),
+        },
+    );
+    check(&desired, &stuck, &["power off vm-1"]);
     desired.vms[0].stop_grace_millis = 0;
     check(&desired, &running, &["power off vm-1"]);
     check(&desired, &with(ready(), 7, ObservedPower::Suspended), &["power off vm-1"]);

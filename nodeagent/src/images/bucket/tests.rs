@@ -2,12 +2,16 @@
 
 use tempfile::TempDir;
 
-use super::{super::s3::mock::Mock, *};
+use super::*;
+use mock::Mock;
+
+#[path = "../../../../offsite/src/s3/mock.rs"]
+mod mock;
 
 fn open(url: &str, data: &TempDir) -> Result<Arc<Bucket>> {
     let keys = data.path().join("bucket.netrc");
     fs::write(&keys, "default login access password secret")?;
-    Bucket::open(S3::new(url, "here".into(), keys)?, "c", NodeId(1), data.path())
+    Bucket::open(S3::new(url, "here".into(), keys)?.without_pauses()?, "c", NodeId(1), data.path())
 }
 
 /// Puts an image of this size into the host's store, and from there into the bucket.

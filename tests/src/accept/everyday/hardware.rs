@@ -54,7 +54,7 @@ pub fn tpm_and_secure_boot() -> Seen {
         lab.ask("vm create web --image it --flavor large --hardware windows --firmware uefi --wait");
         web.says("TREFOIL-READY host=web ip=10.0.0.2", 0);
         web.types(SHOW, "on no word.");
-web.finds("strings /sys/firmware/efi/efivars/db-* | grep 'Windows UEFI CA 2023'");
+        web.finds("strings /sys/firmware/efi/efivars/db-* | grep 'Windows UEFI CA 2023'");
         web.types("echo $(tpm-word first; sync).", "first.");
         lab.run("backup create web --wait; network create data --range 10.1.0.0/24; vm add-nic web data --wait");
         web.finds("ping -c 1 -W 2 10.1.0.1");

@@ -16,7 +16,7 @@ use testkit::{
     test_cloud::TestCloud,
 };
 
-#[path = "../../../../nodeagent/src/images/s3/mock.rs"]
+#[path = "../../../../offsite/src/s3/mock.rs"]
 mod mock;
 
 const MEBIBYTES: u64 = 1024;

@@ -83,7 +83,9 @@ pub(super) fn ceph(stock: &Stock) -> Result<String> {
     let ceph = stock.ceph()?;
     stock.ask(&format!("storage-pool create fast --fsid {} --ceph-pool trefoil --size 99G", ceph.fsid()))?;
     // An emulated host's first probe may run out of time.
-    until("both hosts can use the pool", PATIENCE, || Ok((stock.ask("storage-pool show fast")?["usable_nodes"] == 2).then_some(())))?;
+    until("both hosts can use the pool", PATIENCE, || {
+        Ok((stock.ask("storage-pool show fast")?["usable_nodes"] == 2).then_some(()))
+    })?;
     let seen = recovers_in_ceph(stock, &ceph).and_then(|()| fills_up(stock, &ceph));
     let cleared = stock.ask("vm delete linux --wait");
     until("the pool is gone", PATIENCE, || stock.ask("storage-pool delete fast --force").map(Some))?;

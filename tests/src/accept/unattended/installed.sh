@@ -1,32 +1,10 @@
 #!/bin/bash
 # One story on three machines that are installed by the manual, each with a controller, real guests, and a part of Ceph.
 #   installed.sh update|refusals|drills|stall|load
-# The last line says what was seen. Status 3: skipped. With TREFOIL_KEEP set, the machines stay for the next run.
-set -Eeuo pipefail
-shopt -s inherit_errexit
-here=$(dirname "$(realpath "$0")")
-tree=$here/../../../..
-dir=${TMPDIR:-/tmp}/tfm-unattended-${TREFOIL_KEEP:-$$}
-switch=tfm$(cksum <<<"$dir" | cut -d ' ' -f 1)
-export TREFOIL_MACHINES_WITH=ceph-mon,ceph-osd,ceph-mgr,ceph-common,qemu-block-extra,python3-aiosmtpd
-export TREFOIL_CONFIG=$dir/client.toml TREFOIL_TENANT=acme
+# The last line says what was seen. Status 3: skipped.
+# shellcheck source=tests/src/accept/machines.sh
+. "$(dirname "$0")/../machines.sh"
 
-machines() { "$tree/scripts/machines" "$dir" "$@"; }
-on() { machines on "$1" <<<"set -eo pipefail; cd; { $2; } </dev/null"; }
-manual() { sed -n "/^\`\`\`sh $2\$/,/^\`\`\`/{//!p}" "$tree/docs/operating/$1"; }
-# The client is the machines' neighbour, so it outlasts their reboots.
-t() { ip netns exec "$switch" "$TREFOIL_BIN" "$@"; }
-field() { t "${@:2}" --output json | python3 -c "import json, sys; it = json.load(sys.stdin); print($1)"; }
-says() { grep -qE -- "$1" <<<"$("${@:2}" 2>&1)"; }
-fail() { echo "$*"; exit 1; }
-await() {
-  local began=$SECONDS
-  until "$@"; do
-    ((SECONDS - began < 400)) || fail "waited in vain for: $*"
-    sleep 1
-  done
-}
-guest() { t vm console "$1" <<<"$2" >/dev/null 2>&1; }
 host_of() { field 'it["node"][-1]' vm show "$1"; }
 boots() { for i in 1 2 3; do on $i 'cat /proc/sys/kernel/random/boot_id'; done; }
 is_well() { says 'nothing stands in the way' t node update --all --dry-run && says '^16 pgs: 16 active.clean;' on 1 'ceph pg stat'; }
@@ -41,31 +19,12 @@ longest() {
 }
 
 install_all() {
-  local i join
-  machines up
-  ip -n "$switch" address add 192.0.2.254/24 dev br0
-  "$tree/packaging/debian/build" "$dir/packages"
-  for i in 1 2 3; do
-    cp "$dir"/packages/*.deb "$here/ceph.sh" "$dir/$i/root/root"
-    on $i "$(manual install.md install-packages)"
-    # These machines reach no mirror.
-    on $i ': >/etc/apt/sources.list'
-  done
-  join=$(on 1 "$(manual install.md setup)" | grep '^trefoil setup --join')
-  on 1 'bash ceph.sh keys'
-  for i in 2 3; do
-    on $i "$join"
-    cp "$dir/1/root/root/keyring" "$dir/$i/root/root"
-  done
-  for step in monitor osd pool; do for i in 1 2 3; do on $i "bash ceph.sh $step"; done; done
-  cp "$dir/3/root/etc/trefoil/client.toml" "$dir"
-  t tenant create acme
-  t storage-pool create fast --fsid "$(on 1 'ceph fsid')" --ceph-pool trefoil --size 99G --wait
+  install_cloud
   t receiver create ops --mail ops@example.org --smtp 'smtp://192.0.2.254:2525?tls=none'
   create writer
   t volume create data 64M --storage-pool fast --wait
   t volume attach data writer --wait
-  guest writer "echo $(base64 -w 0 "$here/writer.sh") | base64 -d >/writer.sh; sleep 5; sh /writer.sh &"
+  guest writer "echo $(base64 -w 0 "$here/unattended/writer.sh") | base64 -d >/writer.sh; sleep 5; sh /writer.sh &"
   sleep 10
   touch "$dir/installed"
 }
@@ -77,6 +36,7 @@ create() {
 
 update() {
   local before calls began=$SECONDS waited failed
+  for i in 1 2 3; do on $i "$(manual ceph.md ceph-order)"; done
   before=$(boots)
   longest >/dev/null
   while sleep 0.5; do t parameter set time "$SECONDS" >/dev/null && echo ok || echo failed; done >"$dir/calls" &
@@ -189,8 +149,6 @@ load() {
   t vm delete hog >&2
 }
 
-trap 'echo "failed at line $LINENO: $BASH_COMMAND"' ERR
-trap 'jobs -p | xargs -r kill 2>/dev/null || true; [ -n "${TREFOIL_KEEP:-}" ] || machines down' EXIT
 [ -e "$dir/installed" ] || install_all
 ip netns exec "$switch" /usr/bin/python3 -u -m aiosmtpd -n -l 192.0.2.254:2525 >"$dir/mail" &
 await is_well

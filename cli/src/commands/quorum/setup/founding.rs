@@ -31,7 +31,9 @@ const STAGE: &str = "unfinished-setup";
 #[derive(Deserialize)]
 pub struct Made {
     pub cluster: String,
-    pub recovery_key: String,
+    /// A cloud that is restored keeps its key, and has the time of its point instead.
+    pub recovery_key: Option<String>,
+    pub point_at_millis: Option<u64>,
     operator_token: String,
     ca_pem: String,
 }
@@ -45,14 +47,18 @@ pub fn forget() -> Result<()> {
     fs::remove_file(UNSHOWN).with_context(|| format!("cannot delete {UNSHOWN}, which holds the recovery key"))
 }
 
-pub fn found(name: &str, address: IpAddr, timing: &str, report: &mut Report) -> Result<()> {
+pub fn found(name: &str, address: IpAddr, how: &(Vec<String>, String), report: &mut Report) -> Result<()> {
     let (data, advertise) = (Path::new(CONTROLLER_DATA), SocketAddr::new(address, CONTROLLER_PORT).to_string());
     let stage = data.join(STAGE);
     let made = match unshown().filter(|_| stage.join(CONTROLLER_FILE).exists()) {
         Some(made) => made,
         None => {
-            let made = init(name, &advertise, timing, data, &stage)?;
-            report.did(format!("created the cloud {}", made.cluster));
+            let made = init(name, &advertise, how, data, &stage)?;
+            report.did(format!(
+                "{} the cloud {}",
+                if made.recovery_key.is_some() { "created" } else { "restored" },
+                made.cluster
+            ));
             made
         }
     };
@@ -61,7 +67,7 @@ pub fn found(name: &str, address: IpAddr, timing: &str, report: &mut Report) -> 
     move_up(&stage, data).with_context(|| format!("cannot move the content of {}", stage.display()))
 }
 
-fn init(name: &str, advertise: &str, timing: &str, data: &Path, stage: &Path) -> Result<Made> {
+fn init(name: &str, advertise: &str, how: &(Vec<String>, String), data: &Path, stage: &Path) -> Result<Made> {
     let of_another = format!("{OF_THE_MACHINE} is of an existing cloud: add --join to join one, or move the file away");
     ensure!(!Path::new(OF_THE_MACHINE).exists(), ApiError::new("precondition", of_another));
     make_directory()?;
@@ -81,9 +87,9 @@ fn init(name: &str, advertise: &str, timing: &str, data: &Path, stage: &Path) ->
     DirBuilder::new().mode(0o700).create(stage).with_context(|| format!("cannot make {}", stage.display()))?;
     chown(stage, Some(owner.uid()), Some(owner.gid()))?;
     let folder = stage.to_string_lossy();
-    let arguments =
-        ["controller", "init", "--data", &folder, "--advertise", advertise, "--name", name, "--timing", timing];
-    program::trefoil(&arguments, "", printed.try_clone()?)?;
+    let arguments = ["controller", "init", "--data", &folder, "--advertise", advertise, "--name", name];
+    let arguments: Vec<&str> = arguments.into_iter().chain(how.0.iter().map(String::as_str)).collect();
+    program::trefoil(&arguments, &how.1, printed.try_clone()?)?;
     printed.sync_all()?;
     File::open(DATA)?.sync_all()?;
     unshown().with_context(|| format!("'trefoil controller init' wrote no recovery key into {UNSHOWN}"))

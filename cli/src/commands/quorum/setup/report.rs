@@ -25,7 +25,9 @@ pub struct Report {
     pub has_client: bool,
     /// Set once: by the run that finishes the first machine.
     pub recovery_key: Option<String>,
-    /// Set together with the recovery key.
+    /// Set instead of the recovery key, if the cloud was restored from a point of this time.
+    pub point_at_millis: Option<u64>,
+    /// Set together with one of those two.
     pub join_command: Option<String>,
     /// What this run changed; empty if all was done before.
     pub changes: Vec<String>,
@@ -77,6 +79,9 @@ impl Report {
                 .iter()
                 .map(|_| "No alert reaches a person yet: see 'trefoil receiver create --help'.".into()),
         );
+        parts.extend(self.point_at_millis.map(api::moment::moment_text).map(|at| {
+            format!("The cloud is as it was at {at}. Machines return as hosts join; 'trefoil offsite show --wait' follows them.")
+        }));
         parts.push(match &self.join_command {
             Some(command) => format!(
                 "On each other machine, run this as root within an hour. Keep it secret: it has an operator's rights.\n\n{command}"

@@ -15,31 +15,36 @@ use transport::{Failure, Transport, Variables};
 
 mod authorities;
 #[cfg(test)]
-pub(super) mod mock;
+mod mock;
 mod netrc;
 #[cfg(test)]
 mod tests;
 mod transport;
+mod versions;
 
+pub use versions::{Lock, Version};
+
+const FORMS: &str = "must be https://HOST/BUCKET or https://BUCKET.HOST, without keys or a folder";
 /// Limits an object: it is held in memory, and sent by one request.
-pub(super) const OBJECT_BYTES: u64 = 16 << 20;
+pub const OBJECT_BYTES: u64 = 16 << 20;
 /// Retries while somebody waits who may have another source: a few seconds of pauses.
 const BRIEF: RetryConfig = RetryConfig { backoff: BACKOFF, max_retries: 5, retry_timeout: Duration::from_secs(20) };
 /// Retries of background work, which begins again at its first object when it fails: about a minute of pauses. No time limit,
 /// because one attempt takes minutes on a slow link.
 const LONG: RetryConfig = RetryConfig { backoff: BACKOFF, max_retries: 15, retry_timeout: Duration::MAX };
-const BACKOFF: BackoffConfig = BackoffConfig {
-    init_backoff: Duration::from_millis(if cfg!(test) { 1 } else { 100 }),
-    max_backoff: Duration::from_millis(if cfg!(test) { 5 } else { 15_000 }),
-    base: 3.0,
-};
+const BACKOFF: BackoffConfig =
+    BackoffConfig { init_backoff: Duration::from_millis(100), max_backoff: Duration::from_secs(15), base: 3.0 };
 
 /// A bucket, and the access to it.
 #[derive(Clone, Debug)]
 pub struct S3 {
-    pub(super) url: String,
+    pub url: String,
     store: AmazonS3,
     patient: AmazonS3,
+    transport: Transport,
+    region: String,
+    /// Of the requests that the library cannot make.
+    retry: RetryConfig,
 }
 
 impl S3 {
@@ -75,15 +80,46 @@ impl S3 {
         Self::with(url, region, Arc::new(Netrc { file, host }), variables)
     }
 
+    /// Takes the keys from the text of a netrc file.
+    ///
+    /// # Errors
+    /// When the URL is not one of a bucket, or the text has no keys for it.
+    pub fn with_netrc(url: &str, region: &str, text: &str) -> Result<Self> {
+        let url = checked(url.trim()).map_err(|_| anyhow::anyhow!("the URL {FORMS}"))?;
+        let keys = netrc::credential(text, url.1.host_str().unwrap_or_default().trim_matches(['[', ']']));
+        let keys = keys.map_err(|why| anyhow::anyhow!("the file of keys {why}"))?;
+        Self::with(url, region, Arc::new(object_store::StaticCredentialProvider::new(keys)), variables())
+    }
+
     fn with(
-        (text, url): (&str, reqwest::Url),
+        url: (&str, reqwest::Url),
         region: &str,
         keys: AwsCredentialProvider,
         variables: Variables,
     ) -> Result<Self> {
-        let transport = Transport::new(&url, variables);
+        let transport = Transport::new(&url.1, variables);
+        Self::build(url, region, keys, transport, BACKOFF)
+    }
+
+    /// Returns the same bucket for tests, which do not wait between retries.
+    ///
+    /// # Errors
+    /// None that making it did not have.
+    pub fn without_pauses(self) -> Result<Self> {
+        let backoff =
+            BackoffConfig { init_backoff: Duration::from_millis(1), max_backoff: Duration::from_millis(5), ..BACKOFF };
+        Self::build(checked(&self.url)?, &self.region, self.store.credentials().clone(), self.transport, backoff)
+    }
+
+    fn build(
+        (text, url): (&str, reqwest::Url),
+        region: &str,
+        keys: AwsCredentialProvider,
+        transport: Transport,
+        backoff: BackoffConfig,
+    ) -> Result<Self> {
         let store = |retry| {
-            builder(transport.clone(), retry)
+            builder(transport.clone(), RetryConfig { backoff: backoff.clone(), ..retry })
                 // Always given: a builder without credentials asks a metadata address.
                 .with_credentials(keys.clone())
                 .with_region(region)
@@ -96,35 +132,42 @@ impl S3 {
                 .with_disable_bulk_delete(true)
                 .build()
         };
-        Ok(Self { url: text.into(), store: store(BRIEF)?, patient: store(LONG)? })
+        Ok(Self {
+            url: text.into(),
+            store: store(BRIEF)?,
+            patient: store(LONG)?,
+            transport,
+            region: region.into(),
+            retry: BRIEF,
+        })
     }
 
     /// Returns the same bucket for work that nobody waits for: a request is repeated for longer.
-    pub(super) fn patient(&self) -> Self {
-        Self { store: self.patient.clone(), ..self.clone() }
+    pub fn patient(&self) -> Self {
+        Self { store: self.patient.clone(), retry: LONG, ..self.clone() }
     }
 
     /// Returns the object; `None` when the server says that it does not exist.
-    pub(super) async fn get(&self, key: &str) -> Result<Option<Bytes>> {
+    pub async fn get(&self, key: &str) -> Result<Option<Bytes>> {
         found(async { self.store.get(&key.into()).await?.bytes().await }.await)
     }
 
     /// Returns a range of the object, as `get` returns all of it.
-    pub(super) async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
+    pub async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
         found(self.store.get_range(&key.into(), range).await)
     }
 
-    pub(super) async fn put(&self, key: &str, bytes: Bytes) -> Result<()> {
+    pub async fn put(&self, key: &str, bytes: Bytes) -> Result<()> {
         let kind = Attributes::from_iter([(Attribute::ContentType, "application/octet-stream")]);
         self.store.put_opts(&key.into(), bytes.into(), kind.into()).await.map(drop).map_err(plain)
     }
 
-    pub(super) async fn delete(&self, key: &str) -> Result<()> {
+    pub async fn delete(&self, key: &str) -> Result<()> {
         found(self.store.delete(&key.into()).await).map(drop)
     }
 
     /// Lists the names of the first 1,000 folders in a top-level folder.
-    pub(super) async fn folders(&self, folder: &str) -> Result<Vec<String>> {
+    pub async fn folders(&self, folder: &str) -> Result<Vec<String>> {
         let options = PaginatedListOptions { delimiter: Some("/".into()), ..Default::default() };
         let page = found(self.store.list_paginated(Some(&format!("{folder}/")), options).await)?;
         let folders = page.map(|page| page.result.common_prefixes).unwrap_or_default();
@@ -133,7 +176,7 @@ impl S3 {
 }
 
 /// Returns whether the server knows the keys, and refuses them this request.
-pub(super) fn is_denied(error: &anyhow::Error) -> bool {
+pub fn is_denied(error: &anyhow::Error) -> bool {
     error.downcast_ref::<Failure>().is_some_and(|failure| failure.code == "AccessDenied")
 }
 
@@ -145,7 +188,7 @@ fn checked(url: &str) -> Result<(&str, reqwest::Url)> {
     match url.parse().ok().filter(is_uri) {
         Some(parsed) if fits => Ok((url.trim_end_matches('/'), parsed)),
         _ => {
-            anyhow::bail!("--image-bucket must be https://HOST/BUCKET or https://BUCKET.HOST, without keys or a folder")
+            anyhow::bail!("--image-bucket {FORMS}")
         }
     }
 }

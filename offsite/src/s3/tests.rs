@@ -19,7 +19,7 @@ fn client(url: &str, variables: &[(&str, &str)]) -> (S3, NamedTempFile) {
     let keys = NamedTempFile::new().unwrap();
     fs::write(&keys, "default login access password secret").unwrap();
     let variables = variables.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-    (S3::with_keys(url, "here", keys.path().into(), variables).unwrap(), keys)
+    (S3::with_keys(url, "here", keys.path().into(), variables).unwrap().without_pauses().unwrap(), keys)
 }
 
 #[tokio::test]

@@ -24,12 +24,15 @@ impl CredentialProvider for Netrc {
         let path = self.file.clone();
         let text = spawn_blocking(|| api::text::read_lossy(path)).await.unwrap_or_else(|error| Err(error.into()));
         let text = text.map_err(|error| failed(format!("cannot read {file}: {error}")))?;
-        // The access key becomes part of a header.
-        let keys = keys(&text, &self.host).filter(|keys| !keys.0.contains(char::is_control));
-        let (key_id, secret_key) =
-            keys.ok_or_else(|| failed(format!("{file} has no keys for {}, but must say: {FORM}", self.host)))?;
-        Ok(Arc::new(AwsCredential { key_id, secret_key, token: None }))
+        credential(&text, &self.host).map(Arc::new).map_err(|why| failed(format!("{file} {why}")))
     }
+}
+
+pub(super) fn credential(text: &str, host: &str) -> Result<AwsCredential, String> {
+    // The access key becomes part of a header.
+    let keys = keys(text, host).filter(|keys| !keys.0.contains(char::is_control));
+    let (key_id, secret_key) = keys.ok_or_else(|| format!("has no keys for {host}, but must say: {FORM}"))?;
+    Ok(AwsCredential { key_id, secret_key, token: None })
 }
 
 /// Returns the login and the password of the first entry that is for this host.

@@ -30,13 +30,19 @@ use object_store::{
 use reqwest::{Body, Client, NoProxy, Proxy, Url, redirect::Policy};
 use tokio::{sync::mpsc, task::spawn_blocking};
 
-use super::{super::lock, OBJECT_BYTES, authorities};
+use super::{OBJECT_BYTES, authorities};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Gives up a server that moves less than 16 KiB a second for this long. At that rate the client's buffer takes 25 s to empty.
 const STALL: Duration = Duration::from_secs(30);
 /// Bytes of a request between two notes of its progress.
 const STEP_BYTES: usize = 64 << 10;
+
+pub(super) const VERSION: &str = "x-amz-version-id";
+
+/// An extension of a request that limits its bytes a second; 0: no limit.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Rate(pub u64);
 
 /// The process's environment.
 pub(super) type Variables = BTreeMap<String, String>;
@@ -89,16 +95,23 @@ impl Transport {
         Ok(lock(&self.client).insert(client).clone())
     }
 
-    /// Returns the status, the range of an answer that has only a part, and the body.
-    async fn exchange(&self, request: HttpRequest) -> Result<(StatusCode, Option<HeaderValue>, Vec<u8>)> {
+    /// Returns the status, the headers and the body.
+    async fn exchange(&self, request: HttpRequest) -> Result<(StatusCode, hyper::HeaderMap, Vec<u8>)> {
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
         let mut request = self.client().await?.request(head.method, head.uri.to_string()).headers(head.headers);
         let (moved, mut progress) = mpsc::unbounded_channel();
         if !body.is_empty() {
-            let steps = stream::iter((0..body.len()).step_by(STEP_BYTES)).map(move |at| {
+            let (Rate(rate), began) = (head.extensions.get().copied().unwrap_or_default(), tokio::time::Instant::now());
+            let steps = stream::iter((0..body.len()).step_by(STEP_BYTES)).then(move |at| {
                 moved.send(()).ok();
-                Ok::<_, Infallible>(body.slice(at..body.len().min(at + STEP_BYTES)))
+                let step = body.slice(at..body.len().min(at + STEP_BYTES));
+                async move {
+                    if let Some(millis) = (1000 * (at + step.len()) as u64).checked_div(rate) {
+                        tokio::time::sleep_until(began + Duration::from_millis(millis)).await;
+                    }
+                    Ok::<_, Infallible>(step)
+                }
             });
             request = request.body(Body::wrap_stream(steps));
         }
@@ -123,7 +136,7 @@ impl Transport {
             bytes.extend_from_slice(&chunk);
             ensure!(bytes.len() as u64 <= 2 * OBJECT_BYTES, "the answer is larger than any object");
         }
-        Ok((response.status(), response.headers().get(CONTENT_RANGE).cloned(), bytes))
+        Ok((response.status(), response.headers().clone(), bytes))
     }
 }
 
@@ -136,7 +149,7 @@ impl HttpService for Transport {
             let kind = if again { HttpErrorKind::Request } else { HttpErrorKind::Unknown };
             HttpError::new(kind, Failure { text: format!("{what}: {why}"), code: code.into() })
         };
-        let (status, range, body) =
+        let (status, mut headers, body) =
             self.exchange(request).await.map_err(|error| failed(true, format!("{error:#}"), ""))?;
         if !status.is_success() {
             let xml = String::from_utf8_lossy(&body);
@@ -149,7 +162,10 @@ impl HttpService for Transport {
         let length = body.len();
         let mut response = HttpResponse::new(Bytes::from(body).into());
         response.headers_mut().extend([(CONTENT_LENGTH, length.into()), (ETAG, HeaderValue::from_static("\"\""))]);
-        if let Some(range) = range {
+        if let Some(version) = headers.remove(VERSION) {
+            response.headers_mut().insert(VERSION, version);
+        }
+        if let Some(range) = headers.remove(CONTENT_RANGE) {
             *response.status_mut() = status;
             response.headers_mut().insert(CONTENT_RANGE, range);
         }
@@ -168,4 +184,8 @@ impl std::fmt::Debug for Transport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Transport").finish_non_exhaustive()
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }

@@ -1,0 +1,61 @@
+//! Texts about the off-site store that the command line and the console share.
+
+use model::{amount::size_text, moment::moment_text, quantity::duration_text};
+
+use crate::proto::{Offsite, OffsiteCover};
+
+impl Offsite {
+    /// Returns labelled facts. Those that do not apply are empty.
+    pub fn facts(&self) -> Vec<(&'static str, String)> {
+        let or = |number: u64, text: String, otherwise: &str| if number == 0 { otherwise.into() } else { text };
+        let files = |count: u64, bytes| {
+            or(count, format!("{count} {}, {}", if count == 1 { "file" } else { "files" }, size_text(bytes)), "")
+        };
+        let millis = (self.upload_bytes / 125).checked_div(self.rate_mbit.into()).unwrap_or(0);
+        let whole = format!("{} of {} machines and volumes", self.not_covered, self.not_covered + self.covered);
+        let writes = or(
+            self.loss_millis,
+            format!("; of the others, the writes of up to {}", duration_text(self.loss_millis)),
+            "",
+        );
+        let drill = or(
+            self.drill_at_millis,
+            format!("{} ({}). {}", self.drill, moment_text(self.drill_at_millis), self.drill_report),
+            &self.drill,
+        );
+        vec![
+            ("bucket", self.url.clone()),
+            (
+                "lock",
+                or(self.lock_millis, duration_text(self.lock_millis), "none: the site's keys can delete everything"),
+            ),
+            ("rate", or(self.rate_mbit.into(), format!("{} Mbit/s", self.rate_mbit), "")),
+            ("newest point", or(self.point_at_millis, moment_text(self.point_at_millis), "none yet")),
+            ("stored", files(self.files, self.stored_bytes)),
+            (
+                "to upload",
+                files(self.uploads, self.upload_bytes)
+                    + &or(millis, format!("; up to {} at that rate", duration_text(millis)), ""),
+            ),
+            ("to download", files(self.downloads, self.download_bytes)),
+            ("restored from", or(self.restored_from_millis, moment_text(self.restored_from_millis), "")),
+            (if self.restored_from_millis == 0 { "a fire would cost" } else { "lost" }, whole + &writes),
+            ("not back yet", or(self.returning, self.returning.to_string(), "")),
+            ("drill", if self.drill == "running" { self.drill.clone() } else { drill }),
+        ]
+    }
+}
+
+impl OffsiteCover {
+    pub fn cells(&self) -> Vec<String> {
+        let (from, loss) = match &*self.source {
+            "backup" => (moment_text(self.data_from_millis), duration_text(self.loss_millis)),
+            "nothing" => ("no backup".into(), "everything".into()),
+            "pool" => ("its storage pool".into(), "-".into()),
+            _ => ("made anew".into(), "-".into()),
+        };
+        let status =
+            if self.reason.is_empty() { self.status.clone() } else { format!("{}: {}", self.status, self.reason) };
+        vec![self.id.clone(), self.tenant.clone(), self.name.clone(), from, loss, status]
+    }
+}

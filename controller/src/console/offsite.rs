@@ -1,0 +1,53 @@
+//! The page of the off-site store.
+
+use api::{error::ApiError, proto, quantity::exact_duration_text};
+use maud::html;
+
+use super::{
+    Page, Visit,
+    form::{self, Form},
+    widget::{facts, table},
+};
+
+const MOST_ROWS: usize = 200;
+
+pub(super) async fn show(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let store: proto::Offsite = visit.read("GetOffsite", proto::GetOffsiteRequest {}).await?;
+    let [set, ask, map, unset] = ["store", "ask", "map", "unset"].map(|id| Form::new(visit, id));
+    let lock = if store.lock_millis == 0 { "0s".into() } else { exact_duration_text(store.lock_millis) };
+    let settings = html! {
+        (set.text("url", "Bucket", &store.url, "https://HOST/BUCKET"))
+        label { "Keys, as: default login ACCESS-KEY password SECRET-KEY" input type="password" name="keys" autocomplete="new-password"; }
+        (set.text("region", "Region", &store.region, ""))
+        (set.text("lock_millis", "Lock", &lock, "Such as 30d. For so long nobody can delete what was stored, not even its tenant."))
+        (set.text("rate_mbit", "Mbit/s for uploads", &store.rate_mbit.to_string(), "0: no limit."))
+    };
+    let pools =
+        html! { (map.text("from", "Lost storage pool", "", "")) (map.text("to", "Make its volumes in", "local", "")) };
+    let rows =
+        html! { @for row in store.covers.iter().take(MOST_ROWS) { tr { @for cell in row.cells() { td { (cell) } } } } };
+    let body = html! {
+        @if store.url.is_empty() { p { "The cloud has no off-site store, so a fire would cost everything." } }
+        @else {
+            @for problem in &store.problems { p { strong { (problem) } } }
+            (facts(&store.facts()))
+        }
+        @if visit.is_operator() {
+            (set.folded("Set the store", settings, "Try and save", "SetOffsite"))
+            @if !store.url.is_empty() {
+                (ask.around(html! {
+                    (form::button("Write a point now", "the store", "SyncOffsite")) " "
+                    (form::button("Run a drill", "the store", "SyncOffsite?drill=true"))
+                }))
+                (unset.asking("Stop using the store", "The bucket stays as it is, and gets nothing new.", "Stop", "UnsetOffsite"))
+            }
+            @if store.restored_from_millis > 0 { (map.folded("Map a lost pool", pools, "Make its volumes anew", "MapOffsitePool")) }
+        }
+        @if !store.covers.is_empty() {
+            h2 { "Machines and volumes, the worst first" }
+            (table("covers", &["Id", "Tenant", "Name", "Data of", "Loss", "Status"], rows))
+            @if store.covers.len() > MOST_ROWS { p { code { "trefoil offsite show --all" } " lists the others." } }
+        }
+    };
+    Ok(Page::new("Off-site store", body).command("offsite show"))
+}

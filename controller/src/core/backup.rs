@@ -1,0 +1,39 @@
+//! Copies the whole state for a quorum backup or a restore point.
+
+use std::sync::Arc;
+
+use api::{error::ApiError, quorum_backup::Header};
+use model::{State, invariant, table::RowChange};
+
+use super::Core;
+
+impl Core {
+    /// Returns the state at one index, verified, and the rows that stay on disk.
+    pub async fn copy_state(self: &Arc<Self>) -> Result<(Header, State, Vec<RowChange>), ApiError> {
+        let (core, term) = (self.clone(), self.replica.leadership().term);
+        let copy = move || {
+            let made_at = core.replica.now();
+            let (mut state, index) = core.replica.read_indexed(|state, index| (state.clone(), index));
+            state.drain_changes();
+            invariant::check(&state)
+                .map_err(|broken| ApiError::new("failed", format!("the state is not sound: {broken}")))?;
+            // Waits for the archive to reach the state's index. A newer archive is harmless, because rows that the state does not
+            // refer to are not read.
+            tokio::runtime::Handle::current().block_on(core.applied(index))?;
+            let archive = core.replica.tables().archive().map_err(|error| ApiError::internal(error.to_string()))?;
+            let header = Header {
+                cluster: state.cluster().id.clone(),
+                epoch: state.quorum().epoch,
+                level: state.quorum().level,
+                index,
+                term,
+                hash: state.hash(),
+                made_at,
+                rows: (state.rows().count() + archive.len()) as u64,
+                ca_pem: core.credentials.identity().ca_pem,
+            };
+            Ok((header, state, archive))
+        };
+        tokio::task::spawn_blocking(copy).await.map_err(|_| ApiError::internal("the backup was cut short"))?
+    }
+}

@@ -1,0 +1,193 @@
+//! Gives up the hosts and the Ceph pools of a lost site, and has each disk made anew from the off-site store (ADR 0124).
+
+use crate::{
+    AutoRecovery, Cause, Digest, ImageId, Loss, Meter, Node, NodeId, NodeState, Recovery, Rejection, Resource, Stage,
+    State, StoragePoolId, Timestamp, Vm, VmId, Volume, VolumeId, VolumeSource, Wanted,
+    apply::{EntryContext, check},
+    offsite::{Cover, Sources},
+};
+
+const NO_BACKUP: &str = "the site was lost, and the off-site store has no backup of it";
+
+impl State {
+    /// Ceph may have outlasted the site, so its volumes stay as they are until their pool is mapped.
+    pub(super) fn restore_site(&mut self, m: EntryContext, point: Timestamp) -> Result<(), Rejection> {
+        if self.nodes.iter().any(|(id, _)| !self.awaits(*id)) {
+            return Err(Rejection::Stale("a host of this cloud is there".into()));
+        }
+        for meter in self.meters.values().cloned().collect::<Vec<_>>() {
+            let (lines_today, together) = self.stop_meter(point.min(m.now), meter.resource);
+            self.put_meter(Meter { since: m.now, lines_today, together, ..meter });
+        }
+        self.settle_offsite();
+        let nodes: Vec<NodeId> = self.nodes.iter().map(|(id, _)| *id).collect();
+        for node in self.nodes.values().cloned().collect::<Vec<_>>() {
+            self.fail_clones_of_host(node.id);
+            self.put_node(Node { state: NodeState::Lost, ..node });
+        }
+        let sources = Sources::in_the_bucket(self);
+        let machines = self.vms.values().filter(|vm| vm.wanted != Wanted::Deleted && !vm.ghost);
+        let machines: Vec<_> = machines.map(|vm| (vm.id, sources.of_disks(vm, vm.existed))).collect();
+        let volumes = self.volumes.values().filter(|row| row.file.is_some() && row.stage == Stage::Ready);
+        let volumes: Vec<_> = volumes.map(|row| (row.id, sources.of_volume(row.id))).collect();
+        for (id, source) in machines {
+            let has_disks = self.vms.get(&id).is_some_and(|vm| !self.has_only_volumes(vm));
+            self.remake_machine(m, id, has_disks.then_some(source));
+        }
+        for (id, source) in volumes {
+            self.remake_volume(m, id, StoragePoolId::LOCAL, source);
+        }
+        for node in nodes {
+            self.forget_node(m, node, true)?;
+        }
+        if matches!(self.cluster().auto_recovery, AutoRecovery::PausedByLosses { .. }) {
+            self.pause_recovery(false)?;
+        }
+        self.offsite_stores
+            .update(&0, |it| (it.is_unsettled, it.restored_from, it.drill_asked) = (true, Some(point), false));
+        Ok(())
+    }
+
+    /// Takes a machine from its host. With a source, its disks are made anew.
+    fn remake_machine(&mut self, m: EntryContext, id: VmId, source: Option<(Cover, ImageId)>) {
+        let Some(mut vm) = self.vms.get(&id).cloned() else { return };
+        if let Some((cover, image)) = source {
+            self.restored.put(Resource::Vm(id), cover);
+            let data_from = match cover {
+                Cover::Nothing => return self.strand(m, vm, NO_BACKUP.into()),
+                Cover::Backup(at) => Some(at),
+                Cover::Anew => None,
+            };
+            if vm.existed || vm.base() != image {
+                vm.loss = Some(Loss { node: None, at: m.now, data_from });
+                vm.restored_from = Some(image).filter(|image| *image != vm.image);
+                let own = self.images.get(&image).and_then(|it| it.backup).filter(|of| of.vm == id);
+                vm.disks.first_added = own.map(|of| of.disks_revision + 1);
+                vm.backups.outdate();
+            }
+        }
+        // A machine that had failed before it had a disk stays so.
+        if vm.placement.is_none() && vm.phase.is_some() && !vm.existed {
+            return self.put_vm(vm);
+        }
+        (vm.existed, vm.migration, vm.backups.answered) = (false, None, vm.backups.asked);
+        self.begin_anew(m, vm, false);
+    }
+
+    fn remake_volume(
+        &mut self,
+        m: EntryContext,
+        id: VolumeId,
+        pool: StoragePoolId,
+        (cover, source): (Cover, VolumeSource),
+    ) {
+        // Only the snapshots of local volumes are images, and so in the store.
+        for snapshot in self.snapshots_of(id).filter(|it| it.image.is_none()).cloned().collect::<Vec<_>>() {
+            let is_copy = |row: &&Volume| {
+                row.stage == Stage::Creating && self.source_snapshot(row).is_some_and(|it| it.id == snapshot.id)
+            };
+            for copy in self.volumes.values().filter(is_copy).cloned().collect::<Vec<_>>() {
+                self.put_volume(Volume { stage: Stage::Failed, reason: NO_BACKUP.into(), ..copy });
+            }
+            self.drop_meter(Resource::VolumeSnapshot(snapshot.id));
+            self.put_snapshot(snapshot.id, None);
+        }
+        let Some(mut row) = self.volumes.get(&id).cloned() else { return };
+        // Its meter has run since the restore, for data that was not there.
+        self.drop_meter(Resource::Volume(id));
+        self.put_job(crate::JobId::Volume(id), None);
+        if row.stage == Stage::Deleting {
+            return self.remove_volume(id);
+        }
+        (row.file, row.coming, row.parcel, row.claim, row.base, row.clients, row.backs_up) = Default::default();
+        (row.stage, row.reason) = match cover {
+            Cover::Nothing => (Stage::Failed, NO_BACKUP.into()),
+            _ if pool.is_local() && source == VolumeSource::Empty => (Stage::Ready, String::new()),
+            _ => (Stage::Creating, String::new()),
+        };
+        self.restored.put(row.vm().filter(|_| row.is_root()).map_or(Resource::Volume(id), Resource::Vm), cover);
+        self.put_volume(Volume { pool, source, bytes: row.wanted_bytes, changed_at: m.now, ..row });
+    }
+
+    pub(super) fn map_pool(
+        &mut self,
+        m: EntryContext,
+        from: StoragePoolId,
+        to: StoragePoolId,
+    ) -> Result<(), Rejection> {
+        let name = self.ceph_pool(from)?.name;
+        if from == to {
+            return Err(check::invalid("to", name, "another pool"));
+        }
+        let is_placed =
+            |row: &Volume| row.vm().and_then(|vm| self.vms.get(&vm)).is_some_and(|vm| vm.placement.is_some());
+        // A guest of this site proves that the pool has served since the restore.
+        let has_served =
+            |row: &Volume| is_placed(row) || row.clients.iter().any(|it| self.nodes.contains(&it.placement.node));
+        if self.nodes.iter().any(|(node, _)| self.reaches(*node, from)) || self.volumes_in(from).any(has_served) {
+            return Err(Cause::Volume.refusal(format!("a host uses storage pool {name}, so its volumes are not lost")));
+        }
+        if self.offsite().is_none_or(|store| store.restored_from.is_none()) {
+            return Err(Cause::NotUnderWay
+                .refusal("a pool is mapped between a restore from the store and 'recovery settle'".into()));
+        }
+        self.has_room_in_pool(to, self.volumes_in(from).map(|row| row.wanted_bytes).sum(), true)?;
+        let sources = Sources::anywhere(self);
+        let volumes: Vec<_> = self.volumes_in(from).map(|row| (row.id, sources.of_volume(row.id))).collect();
+        for (id, source) in volumes {
+            self.remake_volume(m, id, to, source);
+            self.follow_root(m, id, source);
+        }
+        if self.cluster().storage_pool == from {
+            self.cluster_mut(|cluster| cluster.storage_pool = to);
+        }
+        for base in self.bases.values().filter(|base| base.pool == from).map(|base| base.id).collect::<Vec<_>>() {
+            self.remove_base(base);
+        }
+        // Templates may still name it, so it is left for the operator to delete.
+        self.storage_pools.update(&from, |pool| pool.closed = true);
+        Ok(())
+    }
+
+    /// Gives the machine of a remade root volume the same source. In `local` the root disk becomes the machine's own.
+    fn follow_root(&mut self, m: EntryContext, id: VolumeId, (cover, source): (Cover, VolumeSource)) {
+        let Some(root) = self.volumes.get(&id).filter(|row| row.is_root()).cloned() else { return };
+        let Some(mut vm) = root.vm().and_then(|vm| self.vms.get(&vm)).cloned() else { return };
+        let (machine, has_lost_disks) = (vm.id, vm.lacks_disk());
+        if root.pool.is_local() {
+            vm.size.disk_bytes += root.bytes;
+            vm.keeps_root = root.attachment.is_some_and(|it| !it.ends_with_vm);
+            if vm.recovery == Recovery::Available && !vm.disposable {
+                vm.recovery = Recovery::RestartInPlace;
+            }
+            self.put_vm(vm);
+        }
+        if !has_lost_disks {
+            self.remake_machine(m, machine, Some((cover, source.image().unwrap_or(ImageId::NONE))));
+        }
+        if root.pool.is_local() {
+            self.remove_volume(id);
+            if cover == Cover::Nothing {
+                self.remake_machine(m, machine, Some((cover, ImageId::NONE)));
+            }
+        }
+    }
+
+    /// Fails the machines and volumes that wait for a file that turns out to be damaged, so that their owners can choose another.
+    pub(super) fn fail_readers_of(&mut self, m: EntryContext, digest: Digest, why: &str) {
+        let only_there = self.images_with(digest).filter(|image| image.keepers().next().is_none());
+        let images: Vec<ImageId> = only_there.flat_map(|image| self.with_increments(image.id)).collect();
+        let reason = format!("its copy in the off-site store is damaged: {why}");
+        let waits = |vm: &&Vm| vm.placement.is_none() && vm.phase.is_none() && images.contains(&vm.base());
+        for vm in self.vms.values().filter(waits).cloned().collect::<Vec<_>>() {
+            self.restored.update(&Resource::Vm(vm.id), |cover| *cover = Cover::Nothing);
+            self.strand(m, vm, format!("{reason}; 'vm recover' takes an older backup"));
+        }
+        let waits =
+            |row: &&Volume| row.stage == Stage::Creating && row.source.image().is_some_and(|id| images.contains(&id));
+        for row in self.volumes.values().filter(waits).cloned().collect::<Vec<_>>() {
+            self.restored.update(&Resource::Volume(row.id), |cover| *cover = Cover::Nothing);
+            self.put_volume(Volume { stage: Stage::Failed, reason: reason.clone(), ..row });
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! Restore points. age does not say who wrote a file, so the authority signs each point, and digests lead from it to every byte.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use api::{
+    error::ApiError,
+    quorum_backup::{self, Backup},
+    tls::{CertificateAuthority, RecoveryKey, Signer},
+};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use model::{Digest, OffsiteStage, State, moment::moment_text};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Damage, File, ROOT, Store,
+    file::{decode, encode, identity},
+    s3::{Lock, S3, Version},
+};
+
+const MOST_BYTES: u64 = 1 << 20;
+
+/// It holds secrets, and so has no `Debug`.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Point {
+    /// Its object, so that an old point cannot pass for a new one.
+    pub name: String,
+    pub epoch: u64,
+    pub made_at: u64,
+    /// The time of its state's last entry. The catalogue has each older folder that a later point may need.
+    pub as_of: u64,
+    /// The cloud keys, the present one first.
+    pub keys: Vec<String>,
+    pub quorum: File,
+    pub catalogue: File,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Signature {
+    authority: String,
+    signature: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Catalogue {
+    /// Those whose whole chain is stored.
+    pub images: Vec<Entry>,
+    /// The folders that the state knows, unfinished ones too.
+    pub folders: BTreeSet<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Entry {
+    pub id: String,
+    pub tenant: String,
+    pub name: String,
+    /// The name of the machine or volume that it is a backup of.
+    pub of: String,
+    pub taken_at: String,
+    /// The id of the backup that an increment stands on.
+    pub parent: Option<String>,
+    pub file: File,
+}
+
+impl Catalogue {
+    pub fn of(state: &State) -> Self {
+        let is_whole = |image: &&model::Image| {
+            state.chain(image).all(|link| state.offsite_stage(link) == Some(&OffsiteStage::Stored))
+        };
+        let entry = |image: &model::Image| {
+            let machine = image.backup.and_then(|of| state.vms().get(&of.vm)).map(|vm| &vm.name);
+            Some(Entry {
+                id: image.id.to_string(),
+                tenant: state.customer(image.tenant).cloned().unwrap_or_default(),
+                name: image.name.clone(),
+                of: machine.or(image.spec.as_ref().map(|it| &it.name)).unwrap_or(&image.volume_name).clone(),
+                taken_at: moment_text(model::offsite::taken_at(image).0),
+                parent: image.backup.and_then(|of| Some(of.parent?.to_string())),
+                file: File::of(image.digest, image.size_bytes, state.offsite_files().get(&image.digest)?),
+            })
+        };
+        Self {
+            images: state.images().values().filter(is_whole).filter_map(entry).collect(),
+            folders: state.offsite_files().values().map(|file| file.folder.clone()).collect(),
+        }
+    }
+}
+
+/// What a point's name says. Anybody with the bucket's keys can write a name.
+#[derive(Clone)]
+pub(crate) struct Listed {
+    pub version: Version,
+    pub cloud: String,
+    pub made_at: u64,
+    pub epoch: u64,
+    pub key_tag: String,
+}
+
+/// Lists the versions of points, oldest first.
+pub(crate) async fn list(s3: &S3, prefix: &str) -> Result<Vec<Listed>> {
+    let parse = |version: Version| {
+        let [_, _, cloud, name] = version.key.split('/').collect::<Vec<_>>()[..] else { return None };
+        let [time, epoch, tag] = name.strip_suffix(".zst.age")?.split('-').collect::<Vec<_>>()[..] else { return None };
+        Some(Listed {
+            cloud: cloud.into(),
+            made_at: time.parse().ok()?,
+            epoch: epoch.parse().ok()?,
+            key_tag: tag.into(),
+            version,
+        })
+    };
+    let mut all: Vec<Listed> = s3.versions(prefix).await?.into_iter().filter_map(parse).collect();
+    all.sort_by_key(|it| (it.epoch, it.made_at));
+    Ok(all)
+}
+
+/// Tells recovery keys apart without giving one away.
+pub(crate) fn key_tag(ca_pem: &str) -> Result<String> {
+    Ok(format!("{:.8}", Digest::of(RecoveryKey::public_of(ca_pem)?.as_bytes()).to_string()))
+}
+
+/// Opens points, and checks who has signed them.
+pub struct Reader {
+    keys: Vec<Box<dyn age::Identity + Send + Sync>>,
+    pub(crate) ca_pem: String,
+}
+
+/// A point whose state and catalogue were read whole.
+pub struct Found {
+    pub store: Store,
+    pub point: Point,
+    pub backup: Backup,
+    pub catalogue: Catalogue,
+    /// Why newer points were passed over.
+    pub skipped: Vec<String>,
+    /// The times of all points of this key.
+    pub times: BTreeSet<u64>,
+}
+
+impl Reader {
+    pub fn with_recovery_key(key: &RecoveryKey) -> Result<Self> {
+        let identity = age::ssh::Identity::from_buffer(key.to_openssh()?.as_bytes(), None)?;
+        Ok(Self { keys: vec![Box::new(identity)], ca_pem: key.certificate("")? })
+    }
+
+    pub fn with_cloud_keys(keys: &[String], ca_pem: String) -> Result<Self> {
+        Ok(Self { keys: keys.iter().map(|key| Ok(Box::new(identity(key)?) as _)).collect::<Result<_>>()?, ca_pem })
+    }
+
+    pub(crate) async fn open(&self, s3: &S3, Listed { version, .. }: &Listed) -> Result<Point> {
+        let damage = |what: &str| Damage(format!("{} {what}", version.key));
+        ensure!(version.bytes <= MOST_BYTES, damage("is too large for a point"));
+        let stored = s3.get_version(&version.key, &version.id).await?.ok_or_else(|| damage("is missing"))?;
+        let plain = self
+            .keys
+            .iter()
+            .find_map(|key| decode(&stored, &**key, MOST_BYTES).ok())
+            .ok_or_else(|| damage("cannot be decrypted"))?;
+        let checked = || {
+            let (body, signed) = std::str::from_utf8(&plain).ok()?.split_once('\n')?;
+            let (point, signed): (Point, Signature) =
+                (serde_json::from_str(body).ok()?, serde_json::from_str(signed).ok()?);
+            let signer = Signer::proven(&signed.authority, &self.ca_pem).ok()?;
+            let is_signed = signer.has_signed(body.as_bytes(), &BASE64_STANDARD.decode(signed.signature).ok()?);
+            let has_epoch = version.key.contains(&format!("/{}-{}-", point.made_at, signer.number.epoch));
+            (is_signed && has_epoch && point.name == version.key).then_some(point)
+        };
+        Ok(checked().ok_or_else(|| damage("is not signed by this cloud"))?)
+    }
+
+    /// Finds the newest readable point, up to a time if one is given. Points that the server has had since then come before
+    /// those that only claim that age.
+    pub async fn find(&self, s3: &S3, until: Option<u64>) -> Result<Found> {
+        let missing = |why: String| anyhow!(ApiError::new("not-found", why));
+        let (mut all, tag) = (list(s3, &format!("{ROOT}/points/")).await?, key_tag(&self.ca_pem)?);
+        all.retain(|it| it.version.bytes > 0);
+        ensure!(!all.is_empty(), missing(format!("{} has no restore point", s3.url)));
+        all.retain(|it| it.key_tag == tag);
+        let times: BTreeSet<u64> = all.iter().map(|it| it.made_at).collect();
+        let oldest = *times
+            .first()
+            .ok_or_else(|| missing(format!("the restore points in {} are for another recovery key", s3.url)))?;
+        if let Some(until) = until {
+            /// The time that writing a point may take.
+            const WRITING_MILLIS: u64 = 15 * 60_000;
+            all.retain(|it| it.made_at <= until);
+            all.sort_by_key(|it| it.version.written_millis <= until.saturating_add(WRITING_MILLIS));
+            ensure!(!all.is_empty(), missing(format!("the oldest restore point is of {}", moment_text(oldest))));
+        }
+        let mut skipped = Vec::new();
+        for listed in all.iter().rev() {
+            let store = Store { s3: s3.clone(), cloud: listed.cloud.clone() };
+            let read = async {
+                let point = self.open(s3, listed).await?;
+                anyhow::Ok((store.bytes(&point, &point.quorum).await?, store.catalogue(&point).await?, point))
+            };
+            match read.await {
+                Ok((quorum, catalogue, point)) => {
+                    let backup = tokio::task::spawn_blocking(move || quorum_backup::read(&quorum[..], |_| {})).await?;
+                    let backup = backup.with_context(|| format!("the state of {}", point.name))?;
+                    return Ok(Found { store, point, backup, catalogue, skipped, times });
+                }
+                Err(error) => skipped.push(error.downcast::<Damage>()?.0),
+            }
+        }
+        Err(Damage(format!("no restore point can be read: {}", skipped[0])).into())
+    }
+}
+
+impl Store {
+    async fn bytes(&self, point: &Point, file: &File) -> Result<Vec<u8>> {
+        let mut all = Vec::new();
+        self.verify(file, &file.open_key(&point.keys)?, |part| all.extend_from_slice(part)).await?;
+        Ok(all)
+    }
+
+    pub(crate) async fn catalogue(&self, point: &Point) -> Result<Catalogue> {
+        Ok(serde_json::from_slice(&self.bytes(point, &point.catalogue).await?)?)
+    }
+
+    /// Writes a point's two files, and then the point. `point` gives the times, the epoch and the keys.
+    pub async fn write_point(
+        &self,
+        mut point: Point,
+        (quorum, catalogue): (Vec<u8>, Vec<u8>),
+        authority: &CertificateAuthority,
+        (lock, rate): (Lock, u64),
+    ) -> Result<()> {
+        let key = point.keys.first().context("there is no cloud key")?;
+        point.quorum = self.write(quorum.into(), key, point.made_at, (lock, rate)).await?;
+        point.catalogue = self.write(catalogue.into(), key, point.made_at, (lock, rate)).await?;
+        point.name = format!(
+            "{}{}-{}-{}.zst.age",
+            self.prefix("points"),
+            point.made_at,
+            point.epoch,
+            key_tag(&authority.ca_pem)?
+        );
+        let body = serde_json::to_string(&point)?;
+        let signature = BASE64_STANDARD.encode(authority.sign_document(body.as_bytes())?);
+        let signed = serde_json::to_string(&Signature { authority: authority.cert_pem.clone(), signature })?;
+        #[expect(deprecated, reason = "the recovery key is Ed25519")]
+        let recovery: age::ssh::Recipient =
+            RecoveryKey::public_of(&authority.ca_pem)?.parse().map_err(|why| anyhow!("{why:?}"))?;
+        let stored = encode(format!("{body}\n{signed}\n").as_bytes(), &[&recovery, &identity(key)?.to_public()])?;
+        self.s3.put_version(&point.name, stored, lock, 0).await.map(drop)
+    }
+}

@@ -1,0 +1,91 @@
+#!/bin/bash
+# Installs a cloud with Ceph on three machines, deletes them, and restores it on three empty ones, by the manual.
+#   site-loss.sh PORT    of an S3 server on loopback, with the bucket `vault`; $NETRC_LINE has its keys
+# Lines that begin with `==` tell the story, and the last says what was seen. Status 3: skipped.
+# shellcheck source=tests/src/accept/machines.sh
+. "$(dirname "$0")/../machines.sh"
+port=$1 marker=marker-of-acme safe=$PWD
+
+tell() { echo "== $*"; }
+by_manual() { on 1 "$(manual offsite.md "$1" | sed 's,https://s3.example.org,http://192.0.2.254:9000,')"; }
+reach_the_bucket() {
+  ip netns exec "$switch" socat TCP-LISTEN:9000,bind=192.0.2.254,fork EXEC:"nsenter --net=/proc/$$/ns/net socat - TCP\:127.0.0.1\:$port" &
+  echo "$NETRC_LINE" >"$dir/1/root/root/netrc"
+  cp "$safe/recovery.key" "$dir/1/root/root"
+}
+# Runs a command in a guest, and prints its output as one line.
+inside() {
+  local mark=said$RANDOM
+  await says TREFOIL-READY t vm console "$1" --log
+  guest "$1" "echo $mark'='\$($2; sync)."
+  await says "$mark=" t vm console "$1" --log
+  t vm console "$1" --log | sed -n "s/.*$mark=\(.*\)\..*/\1/p"
+}
+words() {
+  inside web 'cat /first /word; head -n 1 /dev/vdc'
+  inside db 'cat /word; head -n 1 /dev/vdc'
+  inside win tpm-word
+}
+records() {
+  field 'sorted((vm["id"], vm["name"], [(nic["ip"], nic["mac"]) for nic in vm["nics"]]) for vm in it)' vm list
+  t invoice list --output json
+  TREFOIL_TOKEN=$token t network list | cut -c 1-30
+}
+shop_answers() { says '^ok' ip netns exec "$switch" curl -sm 3 --noproxy '*' 192.0.2.100; }
+
+tell 'Three machines are installed, with Ceph on them'
+install_cloud
+grep -o 'trefoil-recovery-[-_[:alnum:]]*' "$dir/setup" >"$safe/recovery.key"
+reach_the_bucket
+
+tell 'A tenant gets a machine with a data disk, one in Ceph with a volume, one with a TPM, and a load balancer'
+token=$(field 'it["token"]' user create ada --role member)
+small=(--image trefoil/small --cpus 1 --disk 1G --memory 128M --wait)
+t vm create web "${small[@]}" --data-disk files=16M
+t vm create db "${small[@]}" --storage-pool fast
+t image import "$("$tree/image/foreign.sh")" --name "$marker"
+t vm create win --image "$marker" --cpus 1 --disk 1G --memory 512M --hardware windows --firmware uefi --wait
+t volume create data 16M --storage-pool fast --wait
+t volume attach data db --wait
+t floating-ip pool 192.0.2.100-192.0.2.110
+t lb create shop --network default --port 80
+t lb add shop web
+t floating-ip create --vm shop
+await shop_answers
+
+tell 'Each writes words on its disks and is backed up, one of them twice'
+inside web "echo $marker-1 >/first"
+t backup create web --wait
+for vm in web db; do inside $vm "echo $marker-$vm >/word; echo $vm-disk >/dev/vdc"; done
+inside win 'tpm-word sealed'
+for vm in web db win; do t backup create $vm --wait; done
+says ' on backup-' t backup list --vm web
+t invoice seller Example --currency EUR
+t invoice close --now
+before=$(words; records)
+says "$marker-1 $marker-web web-disk $marker-db db-disk sealed" echo "${before//$'\n'/ }"
+inside web 'echo too-late >/word'
+
+tell 'Everything goes to a bucket with object lock'
+by_manual offsite-set
+by_manual offsite-verify
+tell "The drill: $(t offsite drill)"
+says 'acme/web boots' t offsite show
+
+tell 'The site burns: all three machines are deleted, and Ceph with them'
+kill %%
+machines down
+
+tell 'Three empty machines get the packages, and one command each'
+install_packages
+reach_the_bucket
+began=$SECONDS
+join=$(by_manual offsite-restore | grep '^trefoil setup --join')
+for i in 2 3; do on $i "$join"; done
+cp "$dir/3/root/etc/trefoil/client.toml" "$dir"
+by_manual offsite-map
+by_manual offsite-settle | sed 's/^/==   /'
+took=$((SECONDS - began))
+diff <(echo "$before") <(words; records)
+await shop_answers
+tell "back after $took s: each disk and the TPM as at their backups; the same addresses, user and invoice; the balancer serves"
