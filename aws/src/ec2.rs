@@ -2,6 +2,7 @@
 
 use crate::action::Action;
 
+mod absent;
 pub(crate) mod addresses;
 pub(crate) mod gateways;
 pub(crate) mod images;
@@ -38,4 +39,5 @@ pub(crate) const ACTIONS: &[&[Action]] = &[
     route_tables::ACTIONS,
     gateways::ACTIONS,
     network_acls::ACTIONS,
+    absent::ACTIONS,
 ];

@@ -57,8 +57,9 @@ pub fn parse(authorization: &str, body: &[u8]) -> usize {
 }
 
 fn authenticate(request: &Request, authorization: &Authorization) -> Result<()> {
-    if request.method != "POST" || request.path.contains('?') {
-        let why = "Trefoil's EC2-compatible subset takes only POST, with the parameters in the body. It has no S3.";
+    let is_bare = request.body.as_ref().is_ok_and(|body| body.is_empty());
+    if !matches!((&*request.method, request.path.contains('?'), is_bare), ("POST", false, _) | ("GET", true, true)) {
+        let why = "Trefoil's EC2-compatible subset takes the parameters in the body of a POST or the query of a GET. It has no S3.";
         return Err(Error::new("InvalidAction", why));
     }
     let key = request.key.as_ref().map_err(Clone::clone)?;
@@ -67,12 +68,13 @@ fn authenticate(request: &Request, authorization: &Authorization) -> Result<()> 
 
 async fn run(cloud: Arc<dyn Cloud>, request: &Request, authorization: &Authorization<'_>, id: &str) -> Result<String> {
     let (key, body, target) = (request.key.clone()?, request.body.clone()?, header(request, "x-amz-target"));
+    let body = request.path.split_once('?').map_or(&body[..], |(_, query)| query.as_bytes());
     let service = services::named(authorization.service).ok_or_else(|| {
         let mut pairs = body.split(|byte| *byte == b'&');
         let action = pairs.find_map(|pair| pair.strip_prefix(b"Action=")).map(String::from_utf8_lossy);
         form::unknown_action(authorization.service, action.as_deref().unwrap_or(&target))
     })?;
-    let (action, params) = form::read(service, &target, &body)?;
+    let (action, params) = form::read(service, &target, body)?;
     // Clients ask for these two in a fixed region.
     if authorization.region != key.region && !["GetCallerIdentity", "DescribeRegions"].contains(&action.name) {
         let why = format!("The region is '{}', but must be {}.", shown(authorization.region), key.region);

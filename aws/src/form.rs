@@ -101,7 +101,8 @@ fn locate<'a>(model: &'a Model, protocol: Protocol, input: &'a str, wire: &str) 
         // Another spelling of a number would hide the item that has the usual one.
         let number: usize =
             part.parse().ok().filter(|number: &usize| number.to_string() == part).ok_or_else(unknown)?;
-        if !(1..=MOST_ITEMS).contains(&number) {
+        // Apache Libcloud counts some lists from 0.
+        if number > MOST_ITEMS {
             let why = format!("The parameter {} is past the limit: a list has items 1 to {MOST_ITEMS}.", shown(wire));
             return Err(Error::new("InvalidParameterValue", why));
         }

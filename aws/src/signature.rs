@@ -35,7 +35,7 @@ impl<'a> Authorization<'a> {
             let signature = unhex(part("Signature")?)?;
             Some(Self { date, region, service, signed_headers: part("SignedHeaders")?, signature })
         };
-        read().ok_or_else(|| incomplete("The header Authorization must have Credential, SignedHeaders and Signature."))
+        read().ok_or_else(|| incomplete("Use signature version 4: the header Authorization must have Credential, SignedHeaders and Signature."))
     }
 
     /// Checks that the request was signed lately, with `secret`.
@@ -49,8 +49,9 @@ impl<'a> Authorization<'a> {
             return Err(incomplete("SignedHeaders must name the header Host, and only headers that were sent."));
         }
         let headers: String = names.iter().map(|name| format!("{name}:{}\n", header(request, name))).collect();
-        let (method, path) = (&request.method, utf8_percent_encode(&request.path, ESCAPED_IN_PATH));
-        let canonical = format!("{method}\n{path}\n\n{headers}\n{}\n{}", self.signed_headers, sha256(body));
+        let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
+        let (method, path, query) = (&request.method, utf8_percent_encode(path, ESCAPED_IN_PATH), canonical_query(query));
+        let canonical = format!("{method}\n{path}\n{query}\n{headers}\n{}\n{}", self.signed_headers, sha256(body));
         let scope = [self.date, self.region, self.service, "aws4_request"];
         let signed = format!("{ALGORITHM}\n{time}\n{}\n{}", scope.join("/"), sha256(canonical.as_bytes()));
         let key = |bytes: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, bytes);
@@ -74,6 +75,18 @@ impl<'a> Authorization<'a> {
 pub(crate) fn header(request: &Request, name: &str) -> String {
     let values = request.headers.iter().filter(|(sent, _)| sent == name);
     values.map(|(_, value)| value.split_whitespace().collect::<Vec<_>>().join(" ")).collect::<Vec<_>>().join(",")
+}
+
+fn canonical_query(query: &str) -> String {
+    const ESCAPED: &AsciiSet = &ESCAPED_IN_PATH.add(b'/');
+    let recoded = |text: &str| {
+        let bytes: Vec<u8> = percent_encoding::percent_decode_str(&text.replace('+', " ")).collect();
+        percent_encoding::percent_encode(&bytes, ESCAPED).to_string()
+    };
+    let pairs = query.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    let mut pairs: Vec<[String; 2]> = pairs.map(|(name, value)| [name, value].map(recoded)).collect();
+    pairs.sort();
+    pairs.iter().map(|pair| pair.join("=")).collect::<Vec<_>>().join("&")
 }
 
 fn incomplete(message: &str) -> Error {

@@ -4,7 +4,7 @@ use crate::prelude::*;
 
 pub(crate) const ACTIONS: &[Action] = actions! {
     GetParameter => get, "Reads the tenant's parameter of that key. `/trefoil/images/NAME` gives an image's id. AWS's public \
-        parameters do not exist, unless the tenant sets them.";
+        parameters do not exist, unless the tenant sets them. Those of Amazon Linux give an id that cannot be launched.";
 };
 
 const IMAGES: &str = "/trefoil/images/";
@@ -24,7 +24,8 @@ async fn get(cx: &Call) -> Answer {
             cx.read::<proto::Parameter>("GetParameter", key).await.map(|row| (row.value, row.version, "text"))
         }
     };
-    let (value, version, kind) = found.optional()?.ok_or_else(|| {
+    let reserved = name.starts_with("/aws/service/ami-amazon-linux-latest/").then(|| (crate::ec2::images::AMAZON_LINUX.into(), 1, "text"));
+    let (value, version, kind) = found.optional()?.or(reserved).ok_or_else(|| {
         let why = format!("There is no parameter '{name:.200}'. '{IMAGES}NAME' gives the id of the image NAME.");
         Error::new("ParameterNotFound", why)
     })?;

@@ -134,7 +134,7 @@ impl Api {
         request: Request<Incoming>,
         slot: &ConnectionSlot,
     ) -> Result<Response<Body>, ApiError> {
-        if let Some(key) = aws::named_key(request.headers()) {
+        if let Some(key) = aws::named_key(&request) {
             return aws::answer(self, request, &key, slot).await;
         }
         let (mut head, body) = request.into_parts();

@@ -112,7 +112,7 @@ fn described(cx: &Call, row: &proto::FloatingIp) -> Value {
         address["AssociationId"] = association_id(cx, &row.id, &row.vm_id).into();
         address["PrivateIpAddress"] = json!(Some(&row.private_address).filter(|ip| !ip.is_empty()));
     }
-    if !row.vm_id.is_empty() {
+    if !row.vm_id.is_empty() && !row.of_director {
         address["InstanceId"] = cx.id(&INSTANCE, &row.vm_id).into();
         address["NetworkInterfaceId"] = interfaces::id(cx, &row.vm_id, 0).into();
         address["NetworkInterfaceOwnerId"] = cx.account().into();

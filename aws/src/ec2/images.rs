@@ -90,7 +90,7 @@ async fn create(cx: &Call) -> Answer {
     if let Some(description) = take_description(cx, "Description")?.filter(|text| !text.is_empty()) {
         edits = edits.hidden("description", description);
     }
-    let vm = volumes::machine(cx, &cx.native(&INSTANCE, &instance)?).await?;
+    let vm = super::instances::find(cx, &cx.native(&INSTANCE, &instance)?).await?;
     if let Some(kind) = take_mappings(cx, &vm)? {
         edits = edits.hidden("type", kind);
     }
@@ -115,7 +115,7 @@ fn take_mappings(cx: &Call, vm: &proto::Vm) -> Result<Option<String>> {
             return Err(Error::unsupported(&mapping.name("DeviceName"), device, allowed));
         }
     }
-    match volumes::devices(vm).find(|(_, device)| !excluded.contains(device)) {
+    match volumes::devices(vm).find(|(_, device)| !excluded.iter().any(|it| volumes::is_same_device(it, device))) {
         Some((_, device)) => Err(Error::new(
             "UnsupportedOperation",
             format!("An image holds only the root disk. Exclude {device} with NoDevice in BlockDeviceMappings."),
@@ -321,4 +321,12 @@ fn of_unknown_tenant(error: Error) -> Error {
     }
     let why = format!("A UserId must be the name of a tenant, not its number: {}.", error.message);
     Error::new("InvalidAMIAttributeItemValue", why)
+}
+
+/// The id that SSM gives for Amazon Linux, which no cloud has. Public modules ask for it even when they are given an image.
+pub(crate) const AMAZON_LINUX: &str = "ami-00000000000000000";
+
+pub(super) fn to_launch(cx: &Call, id: &str) -> Result<String> {
+    let why = "This cloud has no Amazon Linux. Name another image, or run: trefoil parameter set SSM-PATH IMAGE-ID";
+    if id == AMAZON_LINUX { Err(Error::new(IMAGE.missing, why)) } else { cx.native(&IMAGE, id) }
 }

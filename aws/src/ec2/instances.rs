@@ -106,7 +106,7 @@ pub(crate) async fn find(cx: &Call, native: &str) -> Result<proto::Vm> {
     living(cx, native).await?.ok_or_else(|| INSTANCE.not_found(&cx.id(&INSTANCE, native)))
 }
 
-async fn living(cx: &Call, native: &str) -> Result<Option<proto::Vm>> {
+pub(super) async fn living(cx: &Call, native: &str) -> Result<Option<proto::Vm>> {
     let request = proto::GetVmRequest { tenant: cx.tenant(), vm: native.into(), stale: false };
     Ok(cx.read::<proto::Vm>("GetVm", request).await.optional()?.filter(|vm| !details(vm).director))
 }

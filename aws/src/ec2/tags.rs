@@ -115,6 +115,10 @@ async fn native(cx: &Call, id: &str) -> Result<String> {
     let prefix = id.split_once('-').map_or("", |(prefix, _)| prefix);
     let named = |name: &str| proto::NamedRef { tenant: cx.tenant(), name: name.into(), stale: false };
     let (kind, row, part, exists) = match prefix {
+        "i" => {
+            let vm = cx.native(&INSTANCE, id)?;
+            return super::instances::find(cx, &vm).await.map(|_| vm);
+        }
         "eni" => {
             let (vm, slot) = interfaces::which(cx, id)?;
             let found = super::instances::find(cx, &vm).await.ok().and_then(|vm| vm.details);

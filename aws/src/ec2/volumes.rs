@@ -60,7 +60,26 @@ pub(super) fn root_bytes(vm: &proto::Vm) -> u64 {
 
 /// Returns whether a request means the root disk by this device name. AWS's images differ in theirs.
 pub(crate) fn is_root(device: &str) -> bool {
-    [ROOT_DEVICE, "/dev/sda1"].contains(&device)
+    letters(device) == Some("a")
+}
+
+/// Returns what a device's name says in any spelling: `f` for /dev/sdf, xvdf and /dev/vdf.
+fn letters(device: &str) -> Option<&str> {
+    let name = device.strip_prefix("/dev/").unwrap_or(device);
+    let letters = ["sd", "xvd", "vd"].iter().find_map(|bus| name.strip_prefix(bus)).map(|it| if it == "a1" { "a" } else { it })?;
+    ((1..=2).contains(&letters.len()) && letters.bytes().all(|it| it.is_ascii_lowercase())).then_some(letters)
+}
+
+pub(crate) fn is_same_device(one: &str, other: &str) -> bool {
+    letters(one).unwrap_or(one) == letters(other).unwrap_or(other)
+}
+
+pub(crate) fn take_device(params: &Params, name: &str) -> Result<String> {
+    let device = params.required(name)?;
+    match letters(&device) {
+        Some(_) => Ok(device),
+        None => Err(Error::invalid(&params.name(name), device, "a device name such as /dev/sdf")),
+    }
 }
 
 /// Rounds a size up to whole GiB, of which every volume has one.
@@ -81,10 +100,6 @@ pub(crate) fn device_name(stored: &str, slot: u32) -> String {
         _ if !stored.is_empty() => stored.into(),
         slot => format!("/dev/vd{}", char::from_u32(u32::from(b'a') + slot).unwrap_or('z')),
     }
-}
-
-pub(super) async fn machine(cx: &Call, vm: &str) -> Result<proto::Vm> {
-    cx.read("GetVm", proto::GetVmRequest { tenant: cx.tenant(), vm: vm.into(), stale: false }).await
 }
 
 /// Takes a volume's type, and what may come with it only as the type's default.
@@ -173,19 +188,15 @@ async fn delete(cx: &Call) -> Answer {
 }
 
 async fn attach(cx: &Call) -> Answer {
-    let (id, device) = (cx.required("VolumeId")?, cx.required("Device")?);
+    let (id, device) = (cx.required("VolumeId")?, take_device(cx, "Device")?);
     cx.only("EbsCardIndex", "0")?;
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'/';
-    if device.len() > 32 || !device.bytes().all(is_plain) {
-        return Err(Error::invalid("Device", device, "a device name such as /dev/sdf"));
-    }
-    let vm = machine(cx, &cx.take_id("InstanceId", &INSTANCE)?).await?;
+    let vm = instances::find(cx, &cx.take_id("InstanceId", &INSTANCE)?).await?;
     let disk = find(cx, &id).await?;
     // A repeat of the request finds the volume attached as it asks.
     if !disk.row.vm_id.is_empty() && (disk.row.root || disk.row.vm_id != vm.id || disk.device != device) {
         return Err(in_use(&id, "is already attached to an instance"));
     }
-    if is_root(&device) || devices(&vm).any(|(other, name)| name == device && other != disk.row.id) {
+    if is_root(&device) || devices(&vm).any(|(other, name)| is_same_device(&name, &device) && other != disk.row.id) {
         return Err(Error::invalid("Device", device, "an attachment point that is not in use"));
     }
     let zone = vm.details.as_ref().map_or("", |details| details.zone.as_str());
@@ -214,7 +225,7 @@ async fn detach(cx: &Call) -> Answer {
         return Err(Error::new("UnsupportedOperation", format!("The root volume '{id}' cannot be detached.")));
     }
     // Nothing takes a volume from a running guest, which may still write to it.
-    let force = force && machine(cx, &disk.row.vm_id).await?.status == "lost";
+    let force = force && instances::find(cx, &disk.row.vm_id).await?.status == "lost";
     let body = proto::DetachVolumeRequest { tenant: cx.tenant(), name: disk.row.id.clone(), force };
     cx.change::<proto::Volume>("DetachVolume", body).await?;
     Ok(Disk { row: proto::Volume { status: "detaching".into(), ..disk.row.clone() }, ..disk }.attachment(cx))

@@ -24,8 +24,12 @@ use crate::core::{
 };
 
 /// Returns the id of the access key that a request names, if it is an AWS client's.
-pub(super) fn named_key(headers: &HeaderMap) -> Option<String> {
-    aws::named_key(headers.get(AUTHORIZATION)?.to_str().ok()?).map(str::to_owned)
+/// It is empty for a signature in the query, which the endpoint refuses in AWS's form.
+pub(super) fn named_key(request: &Request<Incoming>) -> Option<String> {
+    let mut query = request.uri().query().unwrap_or_default().split('&');
+    let in_query = query.any(|pair| pair.starts_with("AWSAccessKeyId=") || pair.starts_with("X-Amz-Credential="));
+    let in_header = request.headers().get(AUTHORIZATION).and_then(|header| aws::named_key(header.to_str().ok()?));
+    in_header.or(in_query.then_some("")).map(str::to_owned)
 }
 
 pub(super) async fn answer(

@@ -96,6 +96,7 @@ pub(crate) fn floating_ip(state: &State, telemetry: &Telemetry, row: &FloatingIp
         network: row.network.and_then(|id| state.networks().get(&id)).map(|row| row.name.clone()).unwrap_or_default(),
         epoch: owner.map_or(0, |owner| owner.epoch),
         health: health(health::of_floating_ip(state, telemetry, row)),
+        of_director: row.vm.is_some_and(|vm| state.directed_by(vm).is_some()),
         automatic: row.automatic,
         nat_gateway: state.nat_gateway_with(row.id).map(|gateway| gateway.id.to_string()).unwrap_or_default(),
         vm_id: vm.map(|vm| vm.id.to_string()).unwrap_or_default(),

@@ -43,6 +43,8 @@ pub struct Front {
     /// By number. A listener keeps its number when its port changes.
     pub listeners: BTreeMap<u32, GroupListener>,
     pub last_number: u32,
+    /// It was created with a public address, and keeps that. False below feature level 3.
+    pub is_public: bool,
 }
 
 impl Front {

@@ -163,6 +163,8 @@ pub struct Vm {
     pub pinned: bool,
     /// When load last moved it, and the figures behind that.
     pub moved_by_load: Option<Box<(Timestamp, String)>>,
+    /// When it was last switched on; `None` if that was below feature level 3.
+    pub started_at: Option<Timestamp>,
 }
 
 /// The policy for a VM whose host is lost, or gets no more answers from a leader.

@@ -194,6 +194,8 @@ pub struct VolumeAttachment {
     pub unanswered: Option<Placement>,
     /// The time at which attaching is given up, or detaching is called overdue.
     pub deadline: Option<Timestamp>,
+    /// `None` for a volume that came with its machine, and below feature level 3.
+    pub since: Option<Timestamp>,
 }
 
 impl VolumeAttachment {

@@ -136,6 +136,13 @@ assert (fixed["DNSName"], fixed["SecurityGroups"]) == (address["PublicIp"], [fro
 assert fixed["AvailabilityZones"][0]["LoadBalancerAddresses"][0]["AllocationId"] == address["AllocationId"]
 with refused("ResourceInUse"):
     new_balancer("again", SubnetMappings=mapping)
+held = ec2.describe_addresses(AllocationIds=[address["AllocationId"]])["Addresses"][0]
+assert "InstanceId" not in held
+try:
+    ec2.disassociate_address(AssociationId=held["AssociationId"])
+except ec2.exceptions.ClientError as error:
+    assert "the address of load balancer" in str(error)
+assert balancer_of(fixed["LoadBalancerArn"])["DNSName"] == address["PublicIp"]
 inner = new_balancer("inner", Subnets=[first], Scheme="internal")
 assert inner["Scheme"] == "internal" and inner["DNSName"].startswith("10.8.0.")
 page = elb.describe_load_balancers(PageSize=2)

@@ -139,7 +139,7 @@ async fn set_deletions(cx: &Call, vm: &proto::Vm) -> Answer {
         let device = mapping.required("DeviceName")?;
         let missing = || Error::missing(&mapping.name("Ebs.DeleteOnTermination"));
         let ends = mapping.flag("Ebs.DeleteOnTermination").ok_or_else(missing)?;
-        let (volume, id) = if run::is_root(&device) {
+        let (volume, id) = if volumes::is_root(&device) {
             if !ends {
                 return Err(run::root_outlives(&mapping));
             }
@@ -147,7 +147,7 @@ async fn set_deletions(cx: &Call, vm: &proto::Vm) -> Answer {
         } else {
             let unknown =
                 || Error::new("InvalidInstanceAttributeValue", format!("No volume is attached as '{device}'."));
-            let (_, volume) = described::devices(vm).find(|(name, _)| *name == device).ok_or_else(unknown)?;
+            let (_, volume) = described::devices(vm).find(|(name, _)| volumes::is_same_device(name, &device)).ok_or_else(unknown)?;
             (Some(volume), cx.id(&VOLUME, &volume.id))
         };
         if let Some(other) = mapping.text("Ebs.VolumeId").filter(|given| *given != id) {

@@ -49,11 +49,11 @@ pub(super) fn instance(cx: &Call, vm: &proto::Vm) -> Value {
         "InstanceType": vm.flavor,
         "KeyName": Some(&more.key_pair).filter(|name| !name.is_empty()),
         "AmiLaunchIndex": more.batch_index,
-        "LaunchTime": vm.created_at_millis,
+        "LaunchTime": vm.started_at_millis.max(vm.created_at_millis),
         "ClientToken": vm.labels.hidden(CLIENT_TOKEN).unwrap_or_default(),
         "State": state_of(vm),
         "StateReason": reason.as_ref().map(|(code, why)| json!({ "Code": code, "Message": format!("{code}: {why}") })),
-        "StateTransitionReason": reason.as_ref().map_or("", |(_, why)| why),
+        "StateTransitionReason": transition(vm),
         "Placement": {
             "AvailabilityZone": cx.zone_name(&zone), "AvailabilityZoneId": cx.zone_id(&zone), "GroupName": "", "Tenancy": "default",
         },
@@ -91,7 +91,8 @@ fn options(vm: &proto::Vm) -> Vec<(&'static str, Value)> {
         ("Architecture", "x86_64".into()),
         ("Hypervisor", "xen".into()),
         ("VirtualizationType", "hvm".into()),
-        ("PlatformDetails", "Linux/UNIX".into()),
+        ("Platform", (vm.hardware == "windows").then_some("windows").into()),
+("PlatformDetails", if vm.hardware == "windows" { "Windows" } else { "Linux/UNIX" }.into()),
         ("UsageOperation", "RunInstances".into()),
         ("UsageOperationUpdateTime", vm.created_at_millis.into()),
         ("ProductCodes", json!([])),
@@ -125,6 +126,17 @@ pub(super) fn metadata(vm: &proto::Vm) -> Value {
     })
 }
 
+/// Scripts read the time out of this text.
+fn transition(vm: &proto::Vm) -> String {
+    match reason(vm) {
+        Some(("Client.UserInitiatedShutdown", _)) => {
+            let has_ended = state(vm).1 == "stopped" && vm.last_end_at_millis > 0;
+            format!("User initiated ({} GMT)", api::moment::moment_text(if has_ended { vm.last_end_at_millis } else { vm.changed_at_millis }))
+        }
+        other => other.map(|(_, why)| why).unwrap_or_default(),
+    }
+}
+
 /// Returns why an instance does not run, as a code and a sentence.
 fn reason(vm: &proto::Vm) -> Option<(&'static str, String)> {
     match (state(vm).1, vm.status.as_str()) {
@@ -145,19 +157,20 @@ pub(super) fn block_devices(cx: &Call, vm: &proto::Vm) -> Vec<Value> {
     if is_terminated(vm) {
         return Vec::new();
     }
-    let mapping = |device: &str, id: String, status: &str, ends: bool| {
-        let ebs = json!({ "VolumeId": id, "Status": status, "DeleteOnTermination": ends, "AttachTime": vm.created_at_millis });
+    let mapping = |device: &str, id: String, status: &str, ends: bool, since: u64| {
+        let ebs = json!({ "VolumeId": id, "Status": status, "DeleteOnTermination": ends, "AttachTime": since });
         json!({ "DeviceName": device, "Ebs": ebs })
     };
     let root_ends = vm.volumes.iter().all(|volume| !volume.root || volume.ends_with_vm);
-    let root = mapping(volumes::ROOT_DEVICE, volumes::root_id(cx, vm), "attached", root_ends);
+    let root_since = vm.volumes.iter().find(|volume| volume.root).map_or(vm.created_at_millis, |root| root.attached_at_millis);
+    let root = mapping(volumes::ROOT_DEVICE, volumes::root_id(cx, vm), "attached", root_ends, root_since);
     let others = devices(vm).map(|(device, volume)| {
         let status = match volume.status.as_str() {
             "creating" | "attaching" => "attaching",
             "detaching" => "detaching",
             _ => "attached",
         };
-        mapping(&device, cx.id(&VOLUME, &volume.id), status, volume.ends_with_vm)
+        mapping(&device, cx.id(&VOLUME, &volume.id), status, volume.ends_with_vm, volume.attached_at_millis)
     });
     std::iter::once(root).chain(others).collect()
 }

@@ -139,7 +139,7 @@ pub(crate) async fn order(cx: &Call, params: &Params) -> Result<(proto::CreateVm
         params.choice("MaintenanceOptions.AutoRecovery", "default|disabled")?.as_deref() == Some("disabled");
     let mut vm = proto::CreateVmRequest {
         tenant: cx.tenant(),
-        image: params.text("ImageId").map(|id| cx.native(&IMAGE, &id)).transpose()?.unwrap_or_default(),
+        image: params.text("ImageId").map(|id| crate::ec2::images::to_launch(cx, &id)).transpose()?.unwrap_or_default(),
         flavor: params.text("InstanceType").unwrap_or_default(),
         key_pair: params.text("KeyName").unwrap_or_default(),
         no_ssh_keys: true,
@@ -194,11 +194,6 @@ fn take_stored(params: &Params) -> Result<Edits> {
     Ok(given.fold(Edits::default().on_made(Noun::Vm, ""), |edits, (key, value)| edits.hidden(key, value)))
 }
 
-/// Returns whether a device is the root disk. Scripts name it as the vendors' images of EC2 do.
-pub(super) fn is_root(device: &str) -> bool {
-    [volumes::ROOT_DEVICE, "/dev/sda1"].contains(&device)
-}
-
 pub(super) fn root_outlives(mapping: &Params) -> Error {
     Error::unsupported(&mapping.name("Ebs.DeleteOnTermination"), false, "true for the root disk")
 }
@@ -207,14 +202,15 @@ fn take_disks(cx: &Call, params: &Params, vm: &mut proto::CreateVmRequest) -> Re
     let (mut edits, mut seen) = (Edits::default().on_made(Noun::Vm, "root"), BTreeSet::new());
     let wrong = |why: String| Err(Error::new("InvalidBlockDeviceMapping", why));
     for mapping in params.each("BlockDeviceMappings") {
-        let (device, ebs) = (mapping.required("DeviceName")?, mapping.within("Ebs"));
+        let (device, ebs) = (volumes::take_device(&mapping, "DeviceName")?, mapping.within("Ebs"));
         mapping.refuse("VirtualName", "left out, because Trefoil has no instance stores")?;
-        if !seen.insert(if is_root(&device) { String::new() } else { device.clone() }) {
+        if seen.iter().any(|other: &String| volumes::is_same_device(other, &device)) {
             return wrong(format!("The device '{device:.64}' is mapped twice."));
         }
+        seen.insert(device.clone());
         // An image has no device but its root disk, so there is none to leave out.
         if mapping.text_or_empty("NoDevice").is_some() && !mapping.has("Ebs") {
-            if is_root(&device) {
+            if volumes::is_root(&device) {
                 return wrong("The root disk cannot be left out.".into());
             }
             continue;
@@ -226,7 +222,7 @@ fn take_disks(cx: &Call, params: &Params, vm: &mut proto::CreateVmRequest) -> Re
             Some(snapshots::Which::Image(id)) => (String::new(), id),
             None => Default::default(),
         };
-        if !is_root(&device) {
+        if !volumes::is_root(&device) {
             if size_bytes == 0 && snapshot.is_empty() && image.is_empty() {
                 return wrong(format!("The device '{device:.64}' needs Ebs.VolumeSize or Ebs.SnapshotId."));
             }

@@ -180,6 +180,10 @@ fn merged_items(old: Value, new: Value, is_same: impl Fn(&Value, &Value) -> bool
 /// Takes the `LaunchTemplate` of `RunInstances`, and puts its data under the request's own parameters. Returns the tags by which
 /// clients find an instance's template, and the template's options that AWS has no parameters for.
 pub(crate) async fn fill(cx: &Call) -> Result<(Vec<(String, String)>, proto::MachineOptions)> {
+    // In a request NoDevice wins. Templates of public modules have both, and mean the disk.
+    for mapping in cx.each("BlockDeviceMappings").iter().filter(|mapping| mapping.has("NoDevice")) {
+        mapping.tree("Ebs");
+    }
     let Some((version, _)) = super::take_chosen(cx, &cx.within("LaunchTemplate")).await? else {
         return Ok(Default::default());
     };
@@ -188,7 +192,12 @@ pub(crate) async fn fill(cx: &Call) -> Result<(Vec<(String, String)>, proto::Mac
     for (name, old) in data {
         let new = cx.tree(&name);
         let value = match name.as_str() {
-            "BlockDeviceMappings" => merged_items(old, new, |old, new| old["DeviceName"] == new["DeviceName"]),
+            "BlockDeviceMappings" => {
+                let is_same = |old: &Value, new: &Value| old["DeviceName"].as_str().zip(new["DeviceName"].as_str()).is_some_and(|(old, new)| volumes::is_same_device(old, new));
+                let is_left_out = |it: &&Value| new.as_array().into_iter().flatten().any(|new| is_same(it, new) && !new["NoDevice"].is_null());
+                let kept: Value = old.as_array().into_iter().flatten().filter(|it| !is_left_out(it)).cloned().collect();
+                merged_items(kept, new, is_same)
+            }
             "NetworkInterfaces" => {
                 let index = |card: &Value| card["DeviceIndex"].as_u64().unwrap_or(0);
                 merged_items(old, new, |old, new| index(old) == index(new))

@@ -2,7 +2,7 @@
 
 use api::labels::Labeled;
 
-use super::{ROOT, ROOT_DEVICE, USUAL_KIND, Which, device_name, gib, machine, root_id, which};
+use super::{ROOT, ROOT_DEVICE, USUAL_KIND, Which, device_name, gib, root_id, which};
 use crate::{
     ec2::{images::named, snapshots, tags},
     prelude::*,
@@ -32,10 +32,10 @@ pub(super) fn is_retired(row: &proto::Volume) -> bool {
 
 pub(crate) async fn find(cx: &Call, id: &str) -> Result<Disk> {
     let disk = match which(cx, id)? {
-        Which::Root(vm) => machine(cx, &vm).await.optional()?.and_then(|vm| Disk::of_root(cx, &vm)),
+        Which::Root(vm) => crate::ec2::instances::living(cx, &vm).await?.and_then(|vm| Disk::of_root(cx, &vm)),
         Which::Volume(native) => match cx.read::<proto::Volume>("GetVolume", named(cx, &native)).await.optional()? {
             Some(row) if !is_retired(&row) => {
-                let vm = if row.vm_id.is_empty() { None } else { machine(cx, &row.vm_id).await.optional()? };
+                let vm = if row.vm_id.is_empty() { None } else { crate::ec2::instances::living(cx, &row.vm_id).await? };
                 Some(Disk::of_volume(cx, row, vm.as_ref()))
             }
             _ => None,
@@ -92,6 +92,7 @@ impl Disk {
             ends_with_vm: true,
             created_at_millis: vm.created_at_millis,
             changed_at_millis: vm.created_at_millis,
+            attached_at_millis: vm.created_at_millis,
             labels: vm.labels.part(ROOT),
             ..Default::default()
         };
@@ -162,7 +163,7 @@ impl Disk {
             "InstanceId": cx.id(&INSTANCE, &self.row.vm_id),
             "Device": self.device,
             "State": state,
-            "AttachTime": self.row.changed_at_millis,
+            "AttachTime": self.row.attached_at_millis,
             "DeleteOnTermination": self.row.ends_with_vm,
         })
     }

@@ -53,6 +53,7 @@ pub(crate) fn vm(state: &State, telemetry: &Telemetry, vm: &Vm) -> proto::Vm {
     proto::Vm {
         revision: state.revision(vm),
         last_end: vm.last_end.as_ref().map(|end| end.kind.to_string()).unwrap_or_default(),
+        started_at_millis: vm.started_at.unwrap_or_default().0,
         last_end_at_millis: vm.last_end.as_ref().map_or(0, |end| end.at.0),
         id: vm.id.to_string(),
         tenant: tenant_name(state, vm.tenant),

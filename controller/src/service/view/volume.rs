@@ -34,6 +34,7 @@ pub(crate) fn volume(state: &State, telemetry: &Telemetry, volume: &Volume, sees
         vm_id: vm.map(|id| id.to_string()).unwrap_or_default(),
         root: volume.is_root(),
         ends_with_vm: ends_with_vm(state, volume),
+        attached_at_millis: attached_at(state, volume).unwrap_or_default().0,
         device: if has_device { format!("/dev/disk/by-id/virtio-{}", volume.disk_name()) } else { String::new() },
         node: volume.file.map(|file| node_name(state, file.node)).unwrap_or_default(),
         progress: progress(state, telemetry, volume.id),
@@ -62,6 +63,7 @@ pub(super) fn of_vm(state: &State, volume: &Volume) -> proto::VmVolume {
         status: volume.status().to_string(),
         root: volume.is_root(),
         ends_with_vm: ends_with_vm(state, volume),
+        attached_at_millis: attached_at(state, volume).unwrap_or_default().0,
         local: volume.pool.is_local(),
         in_backups: volume.is_root() || (!volume.backups.excluded && state.knows(model::level::WHOLE_BACKUPS)),
         safe_at_millis: state.volume_safe_at(volume).unwrap_or_default().0,
@@ -135,4 +137,8 @@ fn source(state: &State, volume: &Volume) -> String {
             format!("volume {}", state.volumes().get(&id).map_or(id.to_string(), |row| row.name.clone()))
         }
     }
+}
+
+fn attached_at(state: &State, volume: &Volume) -> Option<model::Timestamp> {
+    volume.attachment?.since.or(Some(volume.created_at.max(state.vms().get(&volume.vm()?)?.created_at)))
 }

@@ -117,7 +117,7 @@ impl State {
     pub(in crate::apply) fn set_floating_ip(&mut self, m: EntryContext, id: FloatingIpId, vm: Option<VmId>) -> Applied {
         let row = self.visible::<FloatingIp>(m, id)?;
         self.check_way_in(m, row.tenant, Some(id), vm)?;
-        self.check_not_of_nat_gateway(row)?;
+        self.check_address_is_free_to_move(row)?;
         // An automatic address that its owner leads elsewhere is kept from then on.
         let (automatic, new) = (row.automatic && row.vm == vm, vm.filter(|vm| row.vm != Some(*vm)));
         let row = FloatingIp { vm, network: None, epoch: m.index, automatic, ..row.clone() };
@@ -128,7 +128,7 @@ impl State {
 
     pub(in crate::apply) fn delete_floating_ip(&mut self, m: EntryContext, id: FloatingIpId) -> Applied {
         let row = self.visible::<FloatingIp>(m, id)?;
-        self.check_not_of_nat_gateway(row)?;
+        self.check_address_is_free_to_move(row)?;
         let left = row.vm.filter(|_| !row.automatic);
         self.stop_meter(m.now, crate::Resource::FloatingIp(id));
         self.remove_floating_ip(id);
@@ -146,7 +146,7 @@ impl State {
         let row = self.visible::<FloatingIp>(m, id)?;
         let old = self.floating_ip_of(vm).filter(|old| old.id != id && !old.automatic).cloned();
         self.check_way_in(m, row.tenant, Some(old.as_ref().map_or(id, |old| old.id)), Some(vm))?;
-        self.check_not_of_nat_gateway(row)?;
+        self.check_address_is_free_to_move(row)?;
         let left = row.vm;
         if if_free && left != Some(vm) {
             self.check_unused(row)?;
@@ -251,6 +251,7 @@ impl State {
             return Err(check::invalid("vm", &vm.name, allowed));
         }
         network.map_or(Ok(()), |network| self.check_internet_gateway(network.id))?;
+        self.floating_ip_of(vm.id).map_or(Ok(()), |present| self.check_address_is_free_to_move(present))?;
         match self.floating_ip_of(vm.id) {
             Some(other) if Some(other.id) != id && !other.automatic => {
                 let by = other.ip;

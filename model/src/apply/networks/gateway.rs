@@ -38,7 +38,7 @@ impl State {
             if row.tenant != network.tenant {
                 return Err(check::missing(Noun::FloatingIp, row.id));
             }
-            self.check_not_of_nat_gateway(row)?;
+            self.check_address_is_free_to_move(row)?;
             if row.vm.is_some() || row.network.is_some_and(|other| other != id) {
                 let by = "it is attached; 'floating-ip set --detach' frees it";
                 return Err(check::in_use(Noun::FloatingIp, &row.ip.to_string(), by.into()));

@@ -31,7 +31,7 @@ impl State {
         let place = place.ok_or_else(|| check::missing(Noun::Subnet, subnet))?;
         let public = self.floating_ips.get(&floating_ip).filter(|row| row.tenant == tenant).cloned();
         let public = public.ok_or_else(|| check::missing(Noun::FloatingIp, floating_ip))?;
-        self.check_not_of_nat_gateway(&public)?;
+        self.check_address_is_free_to_move(&public)?;
         if public.vm.is_some() || public.network.is_some() {
             let by = "it is attached; 'floating-ip set --detach' frees it";
             return Err(check::in_use(Noun::FloatingIp, &public.ip.to_string(), by.into()));
@@ -85,8 +85,12 @@ impl State {
         ids.into_iter().for_each(|id| self.remove_nat_tombstone(id));
     }
 
-    /// Checks that no NAT gateway goes out under this floating IP.
-    pub(in crate::apply) fn check_not_of_nat_gateway(&self, row: &FloatingIp) -> Result<(), Rejection> {
+    /// Checks that neither a NAT gateway nor a public load balancer has this floating IP.
+    pub(in crate::apply) fn check_address_is_free_to_move(&self, row: &FloatingIp) -> Result<(), Rejection> {
+        let balancer = row.vm.and_then(|vm| self.directed_by(vm));
+        if let Some(balancer) = balancer.filter(|it| it.front.as_ref().is_some_and(|front| front.is_public)) {
+            return Err(check::in_use(Noun::FloatingIp, &row.ip.to_string(), format!("it is the address of load balancer '{}'", balancer.name)));
+        }
         let Some(gateway) = self.nat_gateway_with(row.id) else { return Ok(()) };
         let by = format!("NAT gateway '{}' goes out under it", gateway.name);
         Err(check::in_use(Noun::FloatingIp, &row.ip.to_string(), by))

@@ -103,6 +103,9 @@ impl State {
                 }
             }
         }
+        if !was_on && report.phase == Phase::Running && self.knows(crate::level::BASIS) {
+            vm.started_at = Some(now);
+        }
         if was_on && self.knows(crate::level::BASIS) {
             vm.last_end = end_of_run(vm.last_end.take(), report, now);
         }

@@ -59,7 +59,8 @@ impl State {
             (None, None) => {}
         }
         let listener = Listener { ports: BTreeMap::new(), forwarding: Forwarding::Nat, ..Listener::default() };
-        let front = Front { subnets: front.subnets.clone(), ..Front::default() };
+        let is_public = (front.public || front.floating_ip.is_some()) && self.knows(crate::level::BASIS);
+        let front = Front { subnets: front.subnets.clone(), is_public, ..Front::default() };
         let row = self.new_balancer(m, (tenant, name), (network, vip), (director, pair), listener);
         let id = row.id;
         self.put_balancer(Balancer { front: Some(front), ..row });
@@ -99,7 +100,7 @@ impl State {
         let Some(id) = front.floating_ip else { return Ok(self.free_floating_ips(m, network.tenant, 1)?.pop()) };
         let row = self.floating_ips.get(&id).filter(|row| row.tenant == network.tenant);
         let row = row.ok_or_else(|| check::missing(Noun::FloatingIp, id))?;
-        self.check_not_of_nat_gateway(row)?;
+        self.check_address_is_free_to_move(row)?;
         if row.vm.is_some() || row.network.is_some() {
             return Err(check::in_use(Noun::FloatingIp, &row.ip.to_string(), "it leads elsewhere".into()));
         }

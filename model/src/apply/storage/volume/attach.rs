@@ -30,7 +30,7 @@ impl VolumeAttachment {
     /// Returns an attachment that needs no answer: the machine gets the volume at its next start.
     pub(super) fn settled(m: EntryContext, vm: VmId, slot: u8) -> Self {
         let state = AttachState::Attached;
-        Self { vm, slot, ends_with_vm: false, state, revision: m.index, unanswered: None, deadline: None }
+        Self { vm, slot, ends_with_vm: false, state, revision: m.index, unanswered: None, deadline: None, since: None }
     }
 }
 
@@ -83,6 +83,7 @@ impl State {
         let is_free = |slot: &u8| self.volumes_of(to).all(|other| other.attachment.is_none_or(|it| it.slot != *slot));
         let slot = (1..=Volume::MOST_ATTACHED).find(is_free).ok_or_else(|| too_many(&vm.name))?;
         let mut attachment = VolumeAttachment::settled(m, to, slot);
+        attachment.since = self.knows(crate::level::BASIS).then_some(m.now);
         if let Some(at) = vm.placement {
             self.may_plug(vm, at.node, volume)?;
             (attachment.state, attachment.unanswered) = (AttachState::Attaching, Some(at));
