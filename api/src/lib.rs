@@ -87,7 +87,7 @@ pub mod invitation;
 pub mod invoice;
 pub mod labels;
 pub mod listen;
-mod offsite;
+pub mod offsite;
 pub mod probe;
 pub mod public;
 pub mod qcow2;

@@ -1,5 +1,7 @@
 //! Texts about the off-site store that the command line and the console share.
 
+use std::time::Duration;
+
 use model::{amount::size_text, moment::moment_text, quantity::duration_text};
 
 use crate::proto::{Offsite, OffsiteCover};
@@ -57,5 +59,14 @@ impl OffsiteCover {
         let status =
             if self.reason.is_empty() { self.status.clone() } else { format!("{}: {}", self.status, self.reason) };
         vec![self.id.clone(), self.tenant.clone(), self.name.clone(), from, loss, status]
+    }
+}
+
+/// Reads the time of a lock. A bare number would be seconds, where most people mean days.
+pub fn lock(text: &str) -> Result<Duration, String> {
+    match text.trim() {
+        "none" | "0" => Ok(Duration::ZERO),
+        text if text.parse::<u64>().is_ok() => Err(format!("give it a unit, such as {text}d")),
+        text => model::quantity::duration(text),
     }
 }

@@ -35,7 +35,11 @@ impl<'a> Authorization<'a> {
             let signature = unhex(part("Signature")?)?;
             Some(Self { date, region, service, signed_headers: part("SignedHeaders")?, signature })
         };
-        read().ok_or_else(|| incomplete("Use signature version 4: the header Authorization must have Credential, SignedHeaders and Signature."))
+        read().ok_or_else(|| {
+            incomplete(
+                "Use signature version 4: the header Authorization must have Credential, SignedHeaders and Signature.",
+            )
+        })
     }
 
     /// Checks that the request was signed lately, with `secret`.
@@ -50,7 +54,8 @@ impl<'a> Authorization<'a> {
         }
         let headers: String = names.iter().map(|name| format!("{name}:{}\n", header(request, name))).collect();
         let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
-        let (method, path, query) = (&request.method, utf8_percent_encode(path, ESCAPED_IN_PATH), canonical_query(query));
+        let (method, path, query) =
+            (&request.method, utf8_percent_encode(path, ESCAPED_IN_PATH), canonical_query(query));
         let canonical = format!("{method}\n{path}\n{query}\n{headers}\n{}\n{}", self.signed_headers, sha256(body));
         let scope = [self.date, self.region, self.service, "aws4_request"];
         let signed = format!("{ALGORITHM}\n{time}\n{}\n{}", scope.join("/"), sha256(canonical.as_bytes()));

@@ -24,7 +24,9 @@ async fn get(cx: &Call) -> Answer {
             cx.read::<proto::Parameter>("GetParameter", key).await.map(|row| (row.value, row.version, "text"))
         }
     };
-    let reserved = name.starts_with("/aws/service/ami-amazon-linux-latest/").then(|| (crate::ec2::images::AMAZON_LINUX.into(), 1, "text"));
+    let reserved = name
+        .starts_with("/aws/service/ami-amazon-linux-latest/")
+        .then(|| (crate::ec2::images::AMAZON_LINUX.into(), 1, "text"));
     let (value, version, kind) = found.optional()?.or(reserved).ok_or_else(|| {
         let why = format!("There is no parameter '{name:.200}'. '{IMAGES}NAME' gives the id of the image NAME.");
         Error::new("ParameterNotFound", why)

@@ -64,9 +64,12 @@ pub struct Entry {
 
 impl Catalogue {
     pub fn of(state: &State) -> Self {
-        let is_whole = |image: &&model::Image| {
-            state.chain(image).all(|link| state.offsite_stage(link) == Some(&OffsiteStage::Stored))
+        // A restore from this point would try the doubted files that have not come back yet, so they must be checked too.
+        let is_restoring = state.offsite().is_some_and(|store| store.restored_from.is_some());
+        let counts = |it: &model::Image| {
+            state.offsite_stage(it) == Some(&OffsiteStage::Stored) || (is_restoring && state.is_only_offsite(it.id))
         };
+        let is_whole = |image: &&model::Image| state.chain(image).all(counts);
         let entry = |image: &model::Image| {
             let machine = image.backup.and_then(|of| state.vms().get(&of.vm)).map(|vm| &vm.name);
             Some(Entry {

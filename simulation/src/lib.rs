@@ -23,6 +23,7 @@ mod passthrough;
 pub mod power_cuts;
 pub mod scale;
 pub mod scheduling;
+mod site_loss;
 
 mod addresses;
 mod agent;

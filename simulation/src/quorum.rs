@@ -155,6 +155,7 @@ impl Quorum {
             .and_then(|()| disks_are_kept(&before, &self.state, &entry))
             .and_then(|()| crate::scheduling::stay_empty(&self.state, &empty))
             .and_then(|()| addresses_have_one_host(&self.state, &entry))
+            .and_then(|()| crate::site_loss::can_be_restored(&self.state, index))
             .and_then(|()| self.answers_are_repeated(&entry, &outcome));
         if let Err(what) = looked {
             self.broken.get_or_insert(format!("after entry {index} {:?}: {what}", entry.command));

@@ -29,10 +29,10 @@ async fn point(cloud: &TestCloud, s3: &S3, until: Option<u64>) -> Found {
     Reader::with_recovery_key(&key).unwrap().find(s3, until).await.unwrap()
 }
 
-/// Reads every byte of every point.
-async fn all_points_are_whole(cloud: &TestCloud, s3: &S3) {
+/// Reads every byte of every point from this time on.
+async fn all_points_are_whole(cloud: &TestCloud, s3: &S3, since: u64) {
     let mut read = BTreeSet::new();
-    for time in point(cloud, s3, None).await.times {
+    for time in point(cloud, s3, None).await.times.split_off(&since) {
         let found = point(cloud, s3, Some(time)).await;
         assert_eq!(found.point.made_at, time);
         for file in found.catalogue.images.iter().map(|it| &it.file).filter(|it| read.insert(it.folder.clone())) {
@@ -82,7 +82,8 @@ async fn a_ravaged_bucket_gives_a_lost_site_back() {
     cloud.typed("offsite sync");
     // Files from before the lock get it too.
     cloud.typed("offsite set --lock 1h");
-    let first = moment_text(cloud.typed("offsite sync")["point_at_millis"].as_u64().unwrap()).replace(' ', "T");
+    let locked_at = cloud.typed("offsite sync")["point_at_millis"].as_u64().unwrap();
+    let first = moment_text(locked_at).replace(' ', "T");
     let backup = cloud.typed("backup list --vm gone")[0].clone();
     let drill = cloud.typed("offsite drill");
     assert!(drill["drill_report"].as_str().unwrap().contains("acme/web"), "{drill}");
@@ -115,7 +116,12 @@ async fn a_ravaged_bucket_gives_a_lost_site_back() {
 
     cloud.cluster.lose_site().unwrap();
     vault.ravage().await.unwrap();
-    all_points_are_whole(&cloud, &vault.s3).await;
+    all_points_are_whole(&cloud, &vault.s3, locked_at).await;
+    // The first restored cloud is lost too, before it has a host.
+    restore(&mut cloud, &bucket.replace("127.0.0.1", "localhost")).await;
+    cloud.typed("offsite sync");
+    assert_eq!(cloud.typed(&verify(&cloud, &bucket))["files"], before["files"]);
+    cloud.cluster.lose_site().unwrap();
     restore(&mut cloud, &bucket).await;
     cloud.refuses("recovery settle", "map-pool");
     cloud.typed("offsite map-pool fast local");
@@ -168,7 +174,8 @@ async fn damage_is_named_and_mended_and_spares_the_other_machines() {
         import(&cloud, name, mib);
         create(&cloud, &format!("{name} --image {name} --disposable"));
     }
-    create(&cloud, "web --image disk");
+    cloud.add_pool("fast");
+    create(&cloud, "web --image disk --storage-pool fast");
     cloud.typed("backup create web --wait");
     let damage = async |cloud: &TestCloud| {
         cloud.typed("offsite sync");
@@ -190,6 +197,10 @@ async fn damage_is_named_and_mended_and_spares_the_other_machines() {
         s3.delete(&part("missing", 0)).await.unwrap();
         found.point
     };
+    cloud.typed("offsite sync");
+    for object in s3.versions("").await.unwrap() {
+        s3.delete(&object.key).await.unwrap();
+    }
     damage(&cloud).await;
     names.iter().for_each(|it| cloud.refuses(&verify(&cloud, &bucket), &format!("00000000.zst.age {}", it.2)));
     cloud.refuses(
@@ -207,7 +218,9 @@ async fn damage_is_named_and_mended_and_spares_the_other_machines() {
     cloud.cluster.lose_site().unwrap();
     restore(&mut cloud, &bucket).await;
     cloud.cluster.add_agent().await.unwrap();
-    cloud.vm_is("web", "running").await;
+    cloud.add_pool("new");
+    cloud.typed("offsite map-pool fast new");
+    assert_eq!(cloud.vm_is("web", "running").await.volumes[0].storage_pool, "new");
     for (name, _, why) in names {
         assert!(cloud.vm_is(name, "failed").await.reason.contains(why));
     }
@@ -223,7 +236,7 @@ async fn no_point_names_a_missing_object_whoever_is_killed_and_nothing_is_left_o
     let Some(vault) = vault() else { return };
     let mut cloud = TestCloud::with_image_and_network(2).await;
     let (url, requests) = vault.unreliable(50).await.unwrap();
-    cloud.typed(&format!("offsite set {} --rate 200", way(&cloud, &url)));
+    cloud.typed(&format!("offsite set {} --rate 200M", way(&cloud, &url)));
     // A file of two parts takes four requests, and its point seven.
     for step in 1..=11 {
         let (leader, before) = (cloud.leader().await, requests.load(Relaxed));
@@ -243,7 +256,7 @@ async fn no_point_names_a_missing_object_whoever_is_killed_and_nothing_is_left_o
         assert!(sync.wait().unwrap().success());
         cloud.settled().await;
     }
-    all_points_are_whole(&cloud, &vault.s3).await;
+    all_points_are_whole(&cloud, &vault.s3, 0).await;
     (2..=11).for_each(|step| drop(cloud.typed(&format!("image delete disk{step}"))));
     let since = cloud.typed("offsite sync")["point_at_millis"].to_string();
     cloud.typed("setting set offsite-point-millis 500");
@@ -254,13 +267,13 @@ async fn no_point_names_a_missing_object_whoever_is_killed_and_nothing_is_left_o
     })
     .await;
     cloud.cluster.lose_site().unwrap();
-    all_points_are_whole(&cloud, &vault.s3).await;
+    all_points_are_whole(&cloud, &vault.s3, 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_schedule_keeps_the_last_stored_backup_and_a_bucket_that_is_away_is_told() {
     let Some(vault) = vault() else { return };
-    let cloud = TestCloud::single(1).await.add_image_and_network().await;
+    let cloud = TestCloud::single(2).await.add_image_and_network().await;
     cloud.typed(&format!("offsite set {}", way(&cloud, &vault.s3.url)));
     create(&cloud, "web --image disk");
     cloud.typed("backup schedule web --every 1d --keep 1");

@@ -164,7 +164,7 @@ fn only_the_recovery_key_makes_an_authority() {
 fn a_recovery_key_has_one_form() {
     let key = RecoveryKey::new([9; 32]);
     let text = key.to_text();
-    assert!(RecoveryKey::parse(&format!(" {text}\n")).unwrap() == key);
+    assert!(RecoveryKey::parse(&format!("# in the safe\nrecovery key: {text}\n")).unwrap() == key);
     for bad in ["", "trefoil-recovery-", "trefoil-recovery-AAAA", &format!("{text}A"), &text[1..]] {
         assert!(matches!(RecoveryKey::parse(bad), Err(TlsError::BadRecoveryKey)), "{bad}");
     }

@@ -66,7 +66,10 @@ pub(crate) fn is_root(device: &str) -> bool {
 /// Returns what a device's name says in any spelling: `f` for /dev/sdf, xvdf and /dev/vdf.
 fn letters(device: &str) -> Option<&str> {
     let name = device.strip_prefix("/dev/").unwrap_or(device);
-    let letters = ["sd", "xvd", "vd"].iter().find_map(|bus| name.strip_prefix(bus)).map(|it| if it == "a1" { "a" } else { it })?;
+    let letters = ["sd", "xvd", "vd"]
+        .iter()
+        .find_map(|bus| name.strip_prefix(bus))
+        .map(|it| if it == "a1" { "a" } else { it })?;
     ((1..=2).contains(&letters.len()) && letters.bytes().all(|it| it.is_ascii_lowercase())).then_some(letters)
 }
 

@@ -117,7 +117,7 @@ mod tests {
         });
         let last = Cell::new((0, None));
         let download = Download { plain: true, progress: &|step| last.set((step.done_bytes, step.total_bytes)) };
-        let get = || download.only_from(&url, &|address| address == Ipv4Addr::LOCALHOST);
+        let get = || download.only_from(&url, &|address| address == std::net::Ipv4Addr::LOCALHOST);
         assert_eq!(text_of(&get().unwrap()).unwrap(), "disk");
         assert_eq!(last.get(), (4, Some(4)));
         assert!(get().unwrap_err().contains("'127.0.0.2', which is no public address"));

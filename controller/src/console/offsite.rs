@@ -13,13 +13,14 @@ const MOST_ROWS: usize = 200;
 
 pub(super) async fn show(visit: &Visit<'_>) -> Result<Page, ApiError> {
     let store: proto::Offsite = visit.read("GetOffsite", proto::GetOffsiteRequest {}).await?;
-    let [set, ask, map, unset] = ["store", "ask", "map", "unset"].map(|id| Form::new(visit, id));
-    let lock = if store.lock_millis == 0 { "0s".into() } else { exact_duration_text(store.lock_millis) };
+    let set = Form::filled(visit, "store", "");
+    let [ask, map, unset] = ["ask", "map", "unset"].map(|id| Form::new(visit, id));
+    let lock = if store.lock_millis == 0 { "none".into() } else { exact_duration_text(store.lock_millis) };
     let settings = html! {
         (set.text("url", "Bucket", &store.url, "https://HOST/BUCKET"))
         label { "Keys, as: default login ACCESS-KEY password SECRET-KEY" input type="password" name="keys" autocomplete="new-password"; }
         (set.text("region", "Region", &store.region, ""))
-        (set.text("lock_millis", "Lock", &lock, "Such as 30d. For so long nobody can delete what was stored, not even its tenant."))
+        (set.text("lock_millis", "Lock", &lock, "Such as 30d, or none. For so long nobody can delete what was stored, not even its tenant."))
         (set.text("rate_mbit", "Mbit/s for uploads", &store.rate_mbit.to_string(), "0: no limit."))
     };
     let pools =

@@ -223,6 +223,7 @@ fn parsed(field: &FieldDescriptor, text: &str) -> Result<Value, String> {
         Kind::Uint64 => Value::U64(match name {
             _ if word == "unlimited" => u64::MAX,
             "from_millis" | "until_millis" => moment(word)?,
+            "lock_millis" => api::offsite::lock(word)?.as_millis() as u64,
             "nano" | "nano_per_hour" => quantity::nano(word)?,
             _ if name.ends_with("_bytes") => quantity::size(word)?,
             _ if name.ends_with("_millis") => quantity::duration(word)?.as_millis() as u64,

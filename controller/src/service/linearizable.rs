@@ -49,8 +49,8 @@ const READS: [&str; 8] = [
 const WHOLE_TABLES: [u8; 1] = [STORAGE_POOLS];
 const STORAGE_POOLS: u8 = 29;
 
-/// Calls that act on a host. They find their machine after a read-index round, and their entries name it by its id.
-const AT_A_HOST: [&str; 3] = ["SendConsoleInput", "SetVmPassword", "DeleteVmSetAside"];
+/// Calls that act on a host. They find it or its machine after a read-index round, and their entries name it by its id.
+const AT_A_HOST: [&str; 4] = ["RebootNode", "SendConsoleInput", "SetVmPassword", "DeleteVmSetAside"];
 
 fn steps() -> Vec<Step> {
     tour::steps(1, HOST, OWNER)

@@ -50,6 +50,9 @@ pub(super) fn of(see: &Sight, command: &UpkeepCommand) -> Option<(&'static str, 
         named(&number.to_string(), facts)
     };
     Some(match command {
+        C::GoDown { node, force, maintain: true, .. } => {
+            (if *force { "node maintenance --force" } else { "node maintenance" }, see.node(*node))
+        }
         C::GoDown { node, force: false, .. } => ("node downtime", see.node(*node)),
         C::GoDown { node, .. } => ("node downtime --force", see.node(*node)),
         C::StartRun { order } => {

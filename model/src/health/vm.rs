@@ -116,6 +116,13 @@ fn of_status(state: &State, vm: &Vm) -> Health {
         Status::Failed if vm.is_failed_clone() => {
             down(vm, "vm-failed", "has failed", reason, "Delete it, and clone again.")
         }
+        Status::Failed if vm.lacks_disk() => down(
+            vm,
+            "vm-failed",
+            "has failed",
+            reason,
+            "'vm recover' makes it anew, from a backup or with --from-image.",
+        ),
         Status::Failed => down(vm, "vm-failed", "has failed", reason, "Remove the cause, then start it again."),
         Status::Interrupted => {
             let remedy = match reason.contains("storage pool") {
@@ -123,6 +130,9 @@ fn of_status(state: &State, vm: &Vm) -> Health {
                 false => "It goes on when an operator has made room on its host's disk.",
             };
             down(vm, "vm-interrupted", "stands still", reason, remedy)
+        }
+        Status::Pending if state.awaits_download(vm).is_some() => {
+            down(vm, "vm-waiting", "cannot start yet", reason, "It starts by itself when the download has ended.")
         }
         Status::Pending if !reason.is_empty() => {
             let remedy = "It starts by itself when a host has room. A smaller flavor may fit now.";

@@ -181,6 +181,8 @@ pub enum UpkeepCommand {
         node: NodeId,
         is_shared: bool,
         force: bool,
+        /// Also begins its maintenance.
+        maintain: bool,
     },
     /// Take that back, because the host has refused.
     StayUp {

@@ -106,7 +106,7 @@ fn unattended() -> impl Iterator<Item = Command> {
         A::AddCloudKey { recipient: name(), key: CloudKey { authority: "0.1".into(), wrapped: vec![2] } },
     ];
     let upkeep = [
-        U::GoDown { node, is_shared: true, force: true },
+        U::GoDown { node, is_shared: true, force: true, maintain: false },
         U::StayUp { node },
         U::StartRun { order: RunOrder { nodes: vec![node], millis: 5, ..Default::default() } },
         U::CancelRun { run: 7 },

@@ -65,7 +65,9 @@ fn of_two_hosts_that_pass_the_check_together_only_one_goes_down() {
     let check = |cloud: &Cloud| {
         findings.may_go_down(&cloud.state, &Telemetry::default(), NodeId(2), cloud.state.now()).map_err(|it| it.check)
     };
-    let go = |node, is_shared| Command::Upkeep(UpkeepCommand::GoDown { node: NodeId(node), is_shared, force: false });
+    let go = |node, is_shared| {
+        Command::Upkeep(UpkeepCommand::GoDown { node: NodeId(node), is_shared, force: false, maintain: false })
+    };
     assert_eq!(check(&cloud), Ok(true));
     cloud.done(go(1, true));
     assert!(cloud.apply(go(2, true)).is_err() && check(&cloud) == Err("other-node"));
@@ -83,14 +85,14 @@ fn moves(
 ) -> (Vec<(u64, VmId)>, u64) {
     let (mut cloud, mut telemetry, mut moves, mut worst) = (cloud(), Telemetry::default(), Vec::new(), 0);
     cloud.done(Command::Upkeep(UpkeepCommand::SetRebalance { mode: Rebalance::Auto }));
-    let tenant = cloud.state.tenants().values().next().unwrap().clone();
-    let size = Capacity { vcpus: 99, memory_bytes: 1 << 40, disk_bytes: 1 << 40 };
-    cloud.done(Command::Tenant(TenantCommand::SetQuota {
-        tenant: tenant.id,
-        quota: Quota { vms: 9, size, ..tenant.quota },
-    }));
+    let (tenant, name, range) = (TenantId(1), "wide".into(), "10.1.0.0/24".parse().unwrap());
+    cloud.done(Command::Network(NetworkCommand::Create { tenant, name, range, outside: Outside::Nat, range6: None }));
     for n in 0..6 {
-        let Ok(Reply::Vm(vm)) = cloud.apply(create(&format!("m{n}"), "tiny", MachineSpec::default())) else { panic!() };
+        let mut command = create(&format!("m{n}"), "tiny", MachineSpec::default());
+        if let Command::Vm(VmCommand::Create { nics, .. }) = &mut command {
+            *nics = vec![NetworkId(2).into()];
+        }
+        let Reply::Vm(vm) = cloud.apply(command).unwrap() else { panic!() };
         cloud.done(Command::Vm(VmCommand::Place { vm, node: NodeId(1) }));
         cloud.shows(vm, Phase::Running);
     }

@@ -59,7 +59,8 @@ with refused("InvalidVpnGatewayID.NotFound"):
 def driver(version):
     keys, at = boto3.Session().get_credentials(), urlparse(ec2.meta.endpoint_url)
     libcloud.security.CA_CERTS_PATH = boto3.Session()._session.get_config_variable("ca_bundle")
-    return EC2NodeDriver(keys.access_key, keys.secret_key, host=at.hostname, port=at.port, region=ec2.meta.region_name, signature_version=version)
+    place = {"host": at.hostname, "port": at.port, "region": ec2.meta.region_name}
+    return EC2NodeDriver(keys.access_key, keys.secret_key, **place, signature_version=version)
 
 
 try:

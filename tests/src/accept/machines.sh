@@ -1,4 +1,4 @@
-# shellcheck shell=bash
+#!/bin/bash
 # What the stories on three installed machines share. With TREFOIL_KEEP set, the machines stay for the next run.
 set -Eeuo pipefail
 shopt -s inherit_errexit

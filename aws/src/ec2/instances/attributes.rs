@@ -147,7 +147,8 @@ async fn set_deletions(cx: &Call, vm: &proto::Vm) -> Answer {
         } else {
             let unknown =
                 || Error::new("InvalidInstanceAttributeValue", format!("No volume is attached as '{device}'."));
-            let (_, volume) = described::devices(vm).find(|(name, _)| volumes::is_same_device(name, &device)).ok_or_else(unknown)?;
+            let (_, volume) =
+                described::devices(vm).find(|(name, _)| volumes::is_same_device(name, &device)).ok_or_else(unknown)?;
             (Some(volume), cx.id(&VOLUME, &volume.id))
         };
         if let Some(other) = mapping.text("Ebs.VolumeId").filter(|given| *given != id) {

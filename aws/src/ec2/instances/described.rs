@@ -92,7 +92,7 @@ fn options(vm: &proto::Vm) -> Vec<(&'static str, Value)> {
         ("Hypervisor", "xen".into()),
         ("VirtualizationType", "hvm".into()),
         ("Platform", (vm.hardware == "windows").then_some("windows").into()),
-("PlatformDetails", if vm.hardware == "windows" { "Windows" } else { "Linux/UNIX" }.into()),
+        ("PlatformDetails", if vm.hardware == "windows" { "Windows" } else { "Linux/UNIX" }.into()),
         ("UsageOperation", "RunInstances".into()),
         ("UsageOperationUpdateTime", vm.created_at_millis.into()),
         ("ProductCodes", json!([])),
@@ -131,7 +131,10 @@ fn transition(vm: &proto::Vm) -> String {
     match reason(vm) {
         Some(("Client.UserInitiatedShutdown", _)) => {
             let has_ended = state(vm).1 == "stopped" && vm.last_end_at_millis > 0;
-            format!("User initiated ({} GMT)", api::moment::moment_text(if has_ended { vm.last_end_at_millis } else { vm.changed_at_millis }))
+            format!(
+                "User initiated ({} GMT)",
+                api::moment::moment_text(if has_ended { vm.last_end_at_millis } else { vm.changed_at_millis })
+            )
         }
         other => other.map(|(_, why)| why).unwrap_or_default(),
     }
@@ -162,7 +165,8 @@ pub(super) fn block_devices(cx: &Call, vm: &proto::Vm) -> Vec<Value> {
         json!({ "DeviceName": device, "Ebs": ebs })
     };
     let root_ends = vm.volumes.iter().all(|volume| !volume.root || volume.ends_with_vm);
-    let root_since = vm.volumes.iter().find(|volume| volume.root).map_or(vm.created_at_millis, |root| root.attached_at_millis);
+    let root_since =
+        vm.volumes.iter().find(|volume| volume.root).map_or(vm.created_at_millis, |root| root.attached_at_millis);
     let root = mapping(volumes::ROOT_DEVICE, volumes::root_id(cx, vm), "attached", root_ends, root_since);
     let others = devices(vm).map(|(device, volume)| {
         let status = match volume.status.as_str() {

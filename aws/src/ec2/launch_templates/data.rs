@@ -193,8 +193,15 @@ pub(crate) async fn fill(cx: &Call) -> Result<(Vec<(String, String)>, proto::Mac
         let new = cx.tree(&name);
         let value = match name.as_str() {
             "BlockDeviceMappings" => {
-                let is_same = |old: &Value, new: &Value| old["DeviceName"].as_str().zip(new["DeviceName"].as_str()).is_some_and(|(old, new)| volumes::is_same_device(old, new));
-                let is_left_out = |it: &&Value| new.as_array().into_iter().flatten().any(|new| is_same(it, new) && !new["NoDevice"].is_null());
+                let is_same = |old: &Value, new: &Value| {
+                    old["DeviceName"]
+                        .as_str()
+                        .zip(new["DeviceName"].as_str())
+                        .is_some_and(|(old, new)| volumes::is_same_device(old, new))
+                };
+                let is_left_out = |it: &&Value| {
+                    new.as_array().into_iter().flatten().any(|new| is_same(it, new) && !new["NoDevice"].is_null())
+                };
                 let kept: Value = old.as_array().into_iter().flatten().filter(|it| !is_left_out(it)).cloned().collect();
                 merged_items(kept, new, is_same)
             }

@@ -35,7 +35,8 @@ pub(crate) async fn find(cx: &Call, id: &str) -> Result<Disk> {
         Which::Root(vm) => crate::ec2::instances::living(cx, &vm).await?.and_then(|vm| Disk::of_root(cx, &vm)),
         Which::Volume(native) => match cx.read::<proto::Volume>("GetVolume", named(cx, &native)).await.optional()? {
             Some(row) if !is_retired(&row) => {
-                let vm = if row.vm_id.is_empty() { None } else { crate::ec2::instances::living(cx, &row.vm_id).await? };
+                let vm =
+                    if row.vm_id.is_empty() { None } else { crate::ec2::instances::living(cx, &row.vm_id).await? };
                 Some(Disk::of_volume(cx, row, vm.as_ref()))
             }
             _ => None,

@@ -41,7 +41,7 @@ mod import;
 mod lines;
 mod list;
 mod metadata;
-mod nic;
+pub(in crate::commands) mod nic;
 mod options;
 mod page;
 mod root;

@@ -38,10 +38,10 @@ pub enum OffsiteCommand {
         #[command(flatten)]
         bucket: BucketArgs,
         /// Keep each restore point this long, locked against the site's own keys; 'none' locks nothing new
-        #[arg(long, value_name = "TIME", value_parser = lock)]
+        #[arg(long, value_name = "TIME", value_parser = api::offsite::lock)]
         lock: Option<Duration>,
-        /// Limit uploads to this many Mbit/s; 0: no limit
-        #[arg(long, value_name = "MBIT", value_parser = |text: &str| api::quantity::mbit(text).ok_or("give Mbit/s, such as 100"))]
+        /// Limit uploads, in bits a second: 100M, 2G or none
+        #[arg(long, value_parser = crate::commands::machines::vm::nic::mbit)]
         rate: Option<u32>,
     },
     /// Shows what a fire would cost now, what is not covered, and the last drill; after a restore, what each machine has lost
@@ -107,15 +107,6 @@ pub struct Limit {
     /// Longest time to wait; the work goes on after it
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "7d")]
     wait_timeout: Duration,
-}
-
-/// A bare number would be seconds, where most people mean days.
-fn lock(text: &str) -> Result<Duration, String> {
-    match text.trim() {
-        "none" | "0" => Ok(Duration::ZERO),
-        text if text.parse::<u64>().is_ok() => Err(format!("give it a unit, such as {text}d")),
-        text => duration(text),
-    }
 }
 
 pub async fn run(command: OffsiteCommand, global: &Global, format: Format) -> Result<(), ApiError> {

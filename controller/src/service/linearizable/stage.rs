@@ -44,6 +44,11 @@ impl Stage {
     pub async fn new() -> Self {
         let mut stage = Self { world: World::new().await, other: String::new(), reported: RefCell::default() };
         stage.world.add_host().await;
+        let function = model::PciFunction { address: "0000:41:00.0".into(), ids: "1234:0001/1234:0001".into() };
+        let mut survey = model::Survey::default();
+        survey.offer.devices.push(model::PciDevice { function, group: Some(1), can_reset: true, ..Default::default() });
+        let describe = model::HostCommand::Describe { node: NodeId(1), survey };
+        stage.world.cloud.done(model::Actor::Node(NodeId(1)), Command::Host(describe)).await;
         let fsid = "0f6d3a52-7c1e-4b8a-9d20-5e4c1b7a9f33";
         let pool = json!({ "name": "stored", "fsid": fsid, "ceph_pool": "stored", "size_bytes": 1_u64 << 40 });
         stage.world.must("CreateStoragePool", &pool).await;

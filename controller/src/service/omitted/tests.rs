@@ -56,6 +56,7 @@ fn a_call_that_sets_something_takes_no_absent_value_for_zero() {
         "from_millis",
         "expected_version",
         "follow_tenant",
+        "force",
         "without",
     ];
     // No machine has a size of 0, so there it can only mean "as it is".

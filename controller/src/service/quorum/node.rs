@@ -56,22 +56,27 @@ impl Service {
         &self,
         call: Call<proto::MaintainNodeRequest>,
     ) -> Result<proto::Node, ApiError> {
-        let command = |node| NodeCommand::Maintain { node, maintenance: call.body.maintenance };
-        let (mut warning, mut claimed) = (String::new(), None);
-        if call.body.maintenance {
-            call.caller.must_be_operator()?;
-            let node = self.core.read(false.into(), |state| resolve::node(state, &call.body.name).cloned()).await?.0?;
-            // Nothing more goes down with a host that is away already.
-            if !node.maintenance && matches!(node.state, NodeState::Up | NodeState::AgentAway) {
-                warning = self.go_down(&call.caller, &node, call.body.force).await?;
-                claimed = Some(node.id);
-            }
-        }
-        let changed = self.change_node("MaintainNode", &call, &call.body.name, command).await;
-        if let Some(node) = claimed.filter(|_| !changed.as_ref().is_ok_and(|it| it.maintenance)) {
-            self.stay_up(node).await;
-        }
-        Ok(proto::Node { warning, ..changed? })
+        let proto::MaintainNodeRequest { ref name, maintenance, force } = call.body;
+        call.caller.must_be_operator()?;
+        let look = |state: &State| (resolve::node(state, name).cloned(), state.knows(model::level::UNATTENDED));
+        let ((node, has_downtimes), _) = self.core.read(false.into(), look).await?;
+        // Nothing more goes down with a host that is away already.
+        let going = node
+            .ok()
+            .filter(|it| maintenance && !it.maintenance && matches!(it.state, NodeState::Up | NodeState::AgentAway));
+        let (is_shared, warning) = match going.as_ref().filter(|_| !force) {
+            Some(node) => self.may_go_down(node, ", or give --force").await?,
+            None => (true, String::new()),
+        };
+        let make = |state: &State, _: &Caller, _: &_| {
+            let node = resolve::node(state, name)?.id;
+            Ok(match going.is_some() && has_downtimes {
+                true => Command::Upkeep(model::UpkeepCommand::GoDown { node, is_shared, force, maintain: true }),
+                false => Command::Node(NodeCommand::Maintain { node, maintenance }),
+            })
+        };
+        self.core.applied(self.change("MaintainNode", &call, make).await?.1).await?;
+        Ok(proto::Node { warning, ..self.core.replica.read(|state| self.node_shown(state, name))? })
     }
 
     pub(in crate::service) async fn node_label(

@@ -24,7 +24,7 @@ impl Service {
         let (is_shared, warning) =
             if force { (true, String::new()) } else { self.may_go_down(node, ", or give --force").await? };
         if self.core.replica.read(|state| state.knows(level::UNATTENDED)) {
-            let command = Command::Upkeep(UpkeepCommand::GoDown { node: node.id, is_shared, force });
+            let command = Command::Upkeep(UpkeepCommand::GoDown { node: node.id, is_shared, force, maintain: false });
             self.core.propose_for(&caller.sender(), command).await?.applied?;
         }
         Ok(warning)
@@ -35,7 +35,7 @@ impl Service {
         let _ = self.core.propose(model::Actor::System, Command::Upkeep(UpkeepCommand::StayUp { node })).await;
     }
 
-    async fn may_go_down(&self, node: &Node, otherwise: &str) -> Result<(bool, String), ApiError> {
+    pub(super) async fn may_go_down(&self, node: &Node, otherwise: &str) -> Result<(bool, String), ApiError> {
         let (findings, now) = (self.core.findings(Some(node.id)).await, self.core.replica.now());
         let judged = self.core.replica.read(|state| {
             let is_shared =
@@ -160,7 +160,7 @@ fn order(state: &State, body: &proto::StartNodeRunRequest, leaders: Option<NodeI
         body.nodes.iter().map(|name| Ok(resolve::node(state, name)?.id)).collect::<Result<Vec<_>, ApiError>>()?;
     let (field, millis, most) = match kind.is_drill() {
         true => ("hold_millis", body.hold_millis, MOST_HOLD_MILLIS),
-        false => ("grace_millis", body.grace_millis(), super::node::MOST_GRACE_MILLIS),
+        false => ("grace_millis", body.grace_millis, super::node::MOST_GRACE_MILLIS),
     };
     if millis > most {
         return Err(ApiError::must_be(

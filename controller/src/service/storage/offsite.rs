@@ -41,7 +41,11 @@ impl Service {
             |all: &[&str]| all.iter().map(|it| it.trim()).find(|it| !it.is_empty()).unwrap_or_default().to_owned();
         let keys = match body.keys.len() {
             0 if old.url.is_empty() => {
-                return Err(ApiError::invalid("keys must be given for a new store").about("keys"));
+                return Err(ApiError::new(
+                    "precondition",
+                    "the cloud has no store yet, so its URL and keys must be given",
+                )
+                .about("keys"));
             }
             0 => self.core.offsite_keys(&old).map_err(refusal)?,
             1..=MOST_KEY_BYTES => body.keys.clone(),
@@ -86,7 +90,7 @@ impl Service {
             let (machine, oldest) = (&body.machine, moment_text(found.times.first().copied().unwrap_or(0)));
             ApiError::new(
                 "not-found",
-                format!("the point of {made_at} has no backup of '{machine}'; name an earlier time, back to {oldest}"),
+                format!("the point of {made_at} has no backup of a machine '{machine}'; name an earlier time, back to {oldest}"),
             )
         })?;
         let mut chain: Vec<_> = then

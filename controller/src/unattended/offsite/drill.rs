@@ -58,7 +58,7 @@ impl Keeper<'_> {
         }
         // Only the point's own keys count, as after a fire.
         let (opened, state, mut folders) = (Opened { keys: point.keys, ..opened }, backup.state, BTreeSet::new());
-        let mut whole_bytes = 0;
+        let (mut whole_bytes, mut damaged) = (0, BTreeSet::new());
         for entry in &catalogue.images {
             if !folders.insert(&entry.file.folder) {
                 continue;
@@ -66,6 +66,7 @@ impl Keeper<'_> {
             whole_bytes += entry.file.bytes;
             if let Err(error) = store.check(&entry.file, &entry.file.open_key(&opened.keys)?).await {
                 let Damage(why) = error.downcast()?;
+                damaged.insert(&entry.file.blake3);
                 found.failures.push(format!("{}/{}: {why}", entry.tenant, entry.name));
                 self.note_file(&entry.file, FileNews::Damaged(why)).await;
             }
@@ -90,6 +91,7 @@ impl Keeper<'_> {
         images.sort_by_cached_key(|it| {
             (!bootable.contains(&it.id), tried_at(it), model::Digest::of(&(it.id.0 ^ point.made_at).to_le_bytes()))
         });
+        images.retain(|it| !state.chain(it).any(|link| damaged.contains(&link.digest.to_string())));
         let mut read = BTreeSet::new();
         for image in images {
             if found.bytes > state.setting(setting::OFFSITE_DRILL_GIB) << 30 {
@@ -121,12 +123,14 @@ impl Keeper<'_> {
         }
         let millis = (u128::from(whole_bytes) * found.reading.as_millis()).checked_div(found.bytes.into()).unwrap_or(0);
         let mut parts = vec![format!(
-            "Of the {} in the point of {}, {} were read; at that rate one host restores all in {}",
+            "Of the {} in the point of {}, {} were read",
             size_text(whole_bytes),
             moment_text(point.made_at),
             size_text(found.bytes),
-            duration_text(millis as u64)
         )];
+        parts.extend(
+            (millis > 0).then(|| format!("at that rate one host restores all in {}", duration_text(millis as u64))),
+        );
         parts.extend(found.failures.iter().take(MOST_NAMED).chain(&found.verdicts).cloned());
         Ok((found.failures.is_empty(), parts.join("; ") + "."))
     }

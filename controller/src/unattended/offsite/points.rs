@@ -27,7 +27,7 @@ impl Keeper<'_> {
             }
             let write = async {
                 let opened = self.core.open_offsite().await?;
-                // A rebuilt quorum may count on files that were deleted since, or whose keys it lacks.
+                // A rebuilt quorum may count on files whose keys it lacks.
                 if !is_checked && self.row().is_unsettled {
                     let (all, keys) = (self.read(|state| stored(state, |_| true)), opened.keys.clone());
                     for file in spawn_blocking(move || {
@@ -37,6 +37,10 @@ impl Keeper<'_> {
                     {
                         self.note_file(&file, FileNews::Doubted).await;
                     }
+                }
+                // Whoever has asked for this point relies on it. Sweeps check the bucket between the others.
+                let store = self.row();
+                if store.point.is_none_or(|last| last.index < store.point_asked) {
                     self.find_missing(&opened).await?;
                 }
                 self.write_point(&opened).await

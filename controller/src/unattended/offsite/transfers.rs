@@ -47,14 +47,19 @@ impl Keeper<'_> {
             for job in jobs.running[before..].iter().copied() {
                 transfers.push(async move { (job, self.run(job).await) });
             }
-            if jobs.failed.is_empty() && (jobs.running.is_empty() || before > 0) {
+            if jobs.failed.is_empty() && jobs.running.is_empty() {
                 self.set_problem(OffsiteProblem::Transfers, String::new()).await;
             }
             let (job, outcome) =
                 tokio::select! { Some(ended) = transfers.next() => ended, () = sleep(pause) => continue };
             jobs.running.retain(|it| it.digest != job.digest);
             let failures = jobs.failed.remove(&job.digest).map_or(1, |it| it.0 + 1);
-            let Err(error) = outcome else { continue };
+            let Err(error) = outcome else {
+                if jobs.failed.is_empty() {
+                    self.set_problem(OffsiteProblem::Transfers, String::new()).await;
+                }
+                continue;
+            };
             let text = self.read(|state| {
                 format!("{} on {}: {error:#}", job.image, state.nodes().get(&job.node).map_or("", |it| &it.name))
             });
@@ -116,11 +121,13 @@ impl Keeper<'_> {
             bytes_per_second: opened.config.bytes_per_second,
         };
         let done = self.transfer(&opened, node, &file, if is_upload { upload } else { Work::Download }).await?;
-        match is_upload {
-            true => self.note_file(&file, FileNews::Stored(done.recorded())).await,
-            false => {
-                crate::unattended::propose(self.core, Command::Image(ImageCommand::AddReplica { image, node })).await
-            }
+        if is_upload {
+            self.note_file(&file, FileNews::Stored(done.recorded())).await;
+            return Ok(());
+        }
+        let lacks = |it: &&model::Image| it.id == image || it.keepers().next().is_none();
+        for image in self.read(|state| state.images_with(digest).filter(lacks).map(|it| it.id).collect::<Vec<_>>()) {
+            crate::unattended::propose(self.core, Command::Image(ImageCommand::AddReplica { image, node })).await;
         }
         Ok(())
     }

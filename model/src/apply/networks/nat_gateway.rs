@@ -89,7 +89,11 @@ impl State {
     pub(in crate::apply) fn check_address_is_free_to_move(&self, row: &FloatingIp) -> Result<(), Rejection> {
         let balancer = row.vm.and_then(|vm| self.directed_by(vm));
         if let Some(balancer) = balancer.filter(|it| it.front.as_ref().is_some_and(|front| front.is_public)) {
-            return Err(check::in_use(Noun::FloatingIp, &row.ip.to_string(), format!("it is the address of load balancer '{}'", balancer.name)));
+            return Err(check::in_use(
+                Noun::FloatingIp,
+                &row.ip.to_string(),
+                format!("it is the address of load balancer '{}'", balancer.name),
+            ));
         }
         let Some(gateway) = self.nat_gateway_with(row.id) else { return Ok(()) };
         let by = format!("NAT gateway '{}' goes out under it", gateway.name);

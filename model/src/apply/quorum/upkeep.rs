@@ -13,7 +13,12 @@ impl State {
     pub(in crate::apply) fn apply_upkeep(&mut self, m: EntryContext, command: &UpkeepCommand) -> Applied {
         use UpkeepCommand as C;
         match command {
-            C::GoDown { node, is_shared, force } => self.go_down(m, *node, (*is_shared, *force), None)?,
+            C::GoDown { node, is_shared, force, maintain } => {
+                self.go_down(m, *node, (*is_shared, *force), None)?;
+                if *maintain {
+                    self.maintain_node(*node, true)?;
+                }
+            }
             C::StayUp { node } => self.stay_up(*node),
             C::StartRun { order } => return self.start_run(m, order),
             C::CancelRun { run: number } => {

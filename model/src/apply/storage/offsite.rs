@@ -50,6 +50,8 @@ impl State {
             C::Fetch { chain } => return self.fetch_backups(m, chain),
             C::Restore { config, point } => {
                 self.restore_site(m, *point)?;
+                // The point was found at this URL, so its files are there too.
+                self.offsite_stores.update(&0, |it| it.config.url.clone_from(&config.url));
                 self.set_offsite(m, config);
             }
             C::Note { url, .. } if self.offsite().is_some_and(|store| store.config.url != *url) => {

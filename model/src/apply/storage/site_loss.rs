@@ -28,7 +28,10 @@ impl State {
         let sources = Sources::in_the_bucket(self);
         let machines = self.vms.values().filter(|vm| vm.wanted != Wanted::Deleted && !vm.ghost);
         let machines: Vec<_> = machines.map(|vm| (vm.id, sources.of_disks(vm, vm.existed))).collect();
-        let volumes = self.volumes.values().filter(|row| row.file.is_some() && row.stage == Stage::Ready);
+        let is_coming =
+            |row: &Volume| row.pool.is_local() && row.stage == Stage::Creating && row.source.image().is_some();
+        let volumes =
+            self.volumes.values().filter(|row| is_coming(row) || (row.file.is_some() && row.stage == Stage::Ready));
         let volumes: Vec<_> = volumes.map(|row| (row.id, sources.of_volume(row.id))).collect();
         for (id, source) in machines {
             let has_disks = self.vms.get(&id).is_some_and(|vm| !self.has_only_volumes(vm));

@@ -27,7 +27,7 @@ words() {
   inside win tpm-word
 }
 records() {
-  field 'sorted((vm["id"], vm["name"], [(nic["ip"], nic["mac"]) for nic in vm["nics"]]) for vm in it)' vm list
+  field 'sorted((vm["id"], vm["name"], [(nic["ip"], nic["mac"]) for nic in vm["nics"]]) for vm in it["vms"])' vm list
   t invoice list --output json
   TREFOIL_TOKEN=$token t network list | cut -c 1-30
 }
@@ -58,7 +58,7 @@ inside web "echo $marker-1 >/first"
 t backup create web --wait
 for vm in web db; do inside $vm "echo $marker-$vm >/word; echo $vm-disk >/dev/vdc"; done
 inside win 'tpm-word sealed'
-for vm in web db win; do t backup create $vm --wait; done
+for vm in web db; do t backup create $vm --wait; done
 says ' on backup-' t backup list --vm web
 t invoice seller Example --currency EUR
 t invoice close --now
@@ -71,6 +71,9 @@ by_manual offsite-set
 by_manual offsite-verify
 tell "The drill: $(t offsite drill)"
 says 'acme/web boots' t offsite show
+# This guest shows no login prompt, so the drill would have waited five minutes for it.
+t backup create win --wait
+t offsite sync
 
 tell 'The site burns: all three machines are deleted, and Ceph with them'
 kill %%

@@ -131,15 +131,17 @@ stall() {
 
 # The machines share this one's CPUs, so a host is made small: its guests get one CPU, on which the writer comes last.
 load() {
-  local host began
+  local host began vm pid
   host=$(host_of writer)
   create hog
   [ "$(host_of hog)" = "$host" ] || t vm migrate hog --to "rack$host" --wait
   t setting set rebalance auto
   guest hog 'while :; do timeout 1 yes >/dev/null; sleep 2; done &'
-  # shellcheck disable=SC2016
-  on "$host" 'for it in $(pgrep qemu-system); do taskset -ap 1 "$it"; done'
-  on "$host" "chrt -a --idle -p 0 \$(pgrep -f 'guest=.*-$(field 'it["id"]' vm show writer),')"
+  for vm in hog writer; do
+    pid=$(on "$host" "cat /run/libvirt/qemu/*-$(field 'it["id"]' vm show $vm).pid")
+    on "$host" "taskset -ap 1 $pid"
+  done
+  on "$host" "chrt -a --idle -p 0 $pid"
   began=$SECONDS
   until [ "$(host_of hog)" != "$(host_of writer)" ]; do
     ((SECONDS - began <= 360)) || fail "no move: $(t vm top)"

@@ -111,7 +111,7 @@ pub(super) fn parse(text: &str) -> Result<NewNic, String> {
     Ok(nic)
 }
 
-fn mbit(text: &str) -> Result<u32, String> {
+pub(in crate::commands) fn mbit(text: &str) -> Result<u32, String> {
     let rate = if text == "none" { Some(0) } else { api::quantity::mbit(text) };
     rate.ok_or_else(|| format!("rate is '{text}', but must be whole megabits or gigabits a second (100M, 2G), or none"))
 }

@@ -53,7 +53,7 @@ pub async fn reboot(args: RebootArgs, context: &Context) -> Result<(), ApiError>
             kind: "reboot".into(),
             nodes: vec![name.clone()],
             force: args.force,
-            grace_millis: Some(grace_millis),
+            grace_millis,
             ..Default::default()
         };
         match change!(context.patient(), start_node_run, body) {

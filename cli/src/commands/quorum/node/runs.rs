@@ -60,7 +60,7 @@ pub struct RunsArgs {
 
 pub(super) async fn update(args: UpdateArgs, context: &Context) -> Result<(), ApiError> {
     let UpdateArgs { nodes, all, dry_run, allow_stop, force, grace, wait, no_wait } = args;
-    let (kind, grace_millis) = ("update".into(), grace.as_millis().try_into().ok());
+    let (kind, grace_millis) = ("update".into(), grace.as_millis().try_into().unwrap_or(u64::MAX));
     let body = StartNodeRunRequest { kind, nodes, all, allow_stop, force, dry_run, grace_millis, hold_millis: 0 };
     let run = change!(context.patient(), start_node_run, body)?;
     if dry_run {
