@@ -27,7 +27,12 @@ pub fn answer(cloud: Arc<dyn Cloud>, request: Request) -> BoxFuture<'static, Res
         let (id, text) = (new_request_id().to_string(), header(&request, "authorization"));
         let authorization = Authorization::parse(&text);
         let service = authorization.as_ref().ok().and_then(|authorization| services::named(authorization.service));
-        let other = if header(&request, "x-amz-target").is_empty() { Protocol::Query } else { Protocol::Json };
+        let other = match header(&request, "x-amz-target").is_empty() {
+            // A signature in the query names no service, and EC2's old clients send it.
+            true if text.is_empty() => Protocol::Ec2,
+            true => Protocol::Query,
+            false => Protocol::Json,
+        };
         let protocol = service.map_or(other, |service| service.protocol);
         let signed =
             authorization.and_then(|authorization| authenticate(&request, &authorization).map(|()| authorization));

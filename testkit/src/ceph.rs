@@ -221,6 +221,8 @@ impl Ceph {
         let ceph =
             Self { options: options.clone(), fsid, monitors, daemons: Mutex::default(), janitor: Janitor::new()? };
         fs::write(ceph.file("ceph.conf"), ceph.conf())?;
+        // Debian 13's OSD looks for its plugins below its working directory.
+        std::os::unix::fs::symlink("/usr/lib", ceph.file("lib"))?;
         ceph.make_keys()?;
         let names = &["a", "b", "c"][..options.monitors];
         let added = names.iter().zip(&ceph.monitors).flat_map(|(name, address)| ["--addv", name, address]);

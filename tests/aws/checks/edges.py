@@ -4,8 +4,8 @@ import re
 from urllib.parse import urlparse
 
 import boto3
-import libcloud.security
 from common import RUN, TYPE, ec2, image, instance, launch, reaches, refused, terminate, until
+from libcloud.common.exceptions import BaseHTTPError
 from libcloud.compute.base import NodeSize
 from libcloud.compute.drivers.ec2 import EC2NodeDriver
 
@@ -58,14 +58,13 @@ with refused("InvalidVpnGatewayID.NotFound"):
 
 def driver(version):
     keys, at = boto3.Session().get_credentials(), urlparse(ec2.meta.endpoint_url)
-    libcloud.security.CA_CERTS_PATH = boto3.Session()._session.get_config_variable("ca_bundle")
-    place = {"host": at.hostname, "port": at.port, "region": ec2.meta.region_name}
+    place = {"host": at.hostname, "port": at.port, "secure": at.scheme == "https", "region": ec2.meta.region_name}
     return EC2NodeDriver(keys.access_key, keys.secret_key, **place, signature_version=version)
 
 
 try:
     answer = driver("2").list_nodes()
-except libcloud.common.exceptions.BaseHTTPError as error:
+except BaseHTTPError as error:
     answer = str(error)
 assert "signature version 4" in answer, answer
 cloud = driver("4")

@@ -24,6 +24,8 @@ const COPY_PATIENCE_SECONDS: u64 = 300;
 const PROBE_PATIENCE_SECONDS: u64 = 5;
 /// A short program is killed this much later. The sum stays below the 30 s after which it would break a frozen guest's lock.
 const GRACE_SECONDS: u64 = 7;
+/// `ceph` opens no image, and starts slowly. Without more time, a saturated host would call its machines interrupted.
+const PYTHON_GRACE_SECONDS: u64 = 40;
 /// Limits what an error quotes of a program.
 const MOST_QUOTED_CHARS: usize = 200;
 
@@ -144,7 +146,9 @@ impl<'a> Session<'a> {
             program,
             arguments: login.iter().chain(arguments).map(|word| (*word).to_owned()).collect(),
             files: vec![&self.conf, &self.copy_conf],
-            limit: Some(Duration::from_secs(self.seconds + GRACE_SECONDS)),
+            limit: Some(Duration::from_secs(
+                self.seconds + if program == "ceph" { PYTHON_GRACE_SECONDS } else { GRACE_SECONDS },
+            )),
             job: self.job,
             ..Tool::default()
         }
