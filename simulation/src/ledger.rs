@@ -46,7 +46,10 @@ impl Ledger {
             let servers: usize =
                 state.balancers().values().filter(|row| row.director == vm.id).map(|row| row.servers.len()).sum();
             let weight_milli = vm.weight_milli * (1000 + servers as u64 * state.setting(setting::BILL_SERVER)) / 1000;
-            *self.0.entry(vm.tenant).or_default() += u128::from(weight_milli * permille / 1000) * millis;
+            // A machine holds its devices in every state, and pays them in full.
+            let units: u32 = vm.hardware.devices.iter().filter(|_| permille > 0).map(|it| it.count).sum();
+            let weight_milli = weight_milli * permille / 1000 + u64::from(units) * crate::passthrough::WEIGHT_MILLI;
+            *self.0.entry(vm.tenant).or_default() += u128::from(weight_milli) * millis;
         }
         for (tenant, weight_milli) in stored(state) {
             *self.0.entry(tenant).or_default() += u128::from(weight_milli) * millis;

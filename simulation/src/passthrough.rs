@@ -4,6 +4,7 @@ use model::{Command, DeviceClassCommand, DeviceCount, NodeId, PciDevice, PciFunc
 
 use crate::cloud::Cloud;
 
+pub const WEIGHT_MILLI: u64 = 500;
 const CLASS: &str = "gpu";
 
 pub fn of_a_host() -> Vec<PciDevice> {
@@ -16,7 +17,7 @@ pub fn of_a_host() -> Vec<PciDevice> {
 
 pub fn begin(cloud: &mut Cloud) {
     let (name, nodes) = (|| CLASS.to_owned(), cloud.hosts.keys().copied().collect::<Vec<NodeId>>());
-    cloud.write(Command::DeviceClass(DeviceClassCommand::Create { name: name(), weight_milli: 500 }));
+    cloud.write(Command::DeviceClass(DeviceClassCommand::Create { name: name(), weight_milli: WEIGHT_MILLI }));
     cloud.write(Command::DeviceClass(DeviceClassCommand::SetQuota { name: name(), tenant: TenantId(1), units: 99 }));
     for node in nodes {
         for address in of_a_host().into_iter().map(|it| it.function.address) {

@@ -218,6 +218,7 @@ async fn damage_is_named_and_mended_and_spares_the_other_machines() {
     cloud.cluster.lose_site().unwrap();
     restore(&mut cloud, &bucket).await;
     cloud.cluster.add_agent().await.unwrap();
+    cloud.settled().await;
     cloud.cluster.install_pool("new").unwrap();
     let fsid = testkit::simulated_pool::SimulatedCeph::FSID;
     cloud.typed(&format!("storage-pool create new --fsid {fsid} --ceph-pool new --size 1TiB --wait"));

@@ -198,6 +198,7 @@ async fn every_command_that_lists_or_shows_prints_json() {
         "security-group create web --in tcp/80",
         "volume create db 1G",
         "lb image disk",
+        "device-class create gpu",
         "lb create shop --network blue --port 80",
         "network create shop --range 10.1.0.0/16 --routed",
         "subnet create front --network shop --range 10.1.1.0/24",
@@ -228,6 +229,7 @@ async fn every_command_that_lists_or_shows_prints_json() {
         "launch-template show web",
         "scaling-group show web",
         "key-pair show deploy",
+        "device-class show gpu",
         &node,
     ];
     let mut tried = 0;

@@ -125,7 +125,7 @@ impl State {
             }
             OffsiteNews::Problem(problem, text) if text.is_empty() => drop(store.problems.remove(problem)),
             OffsiteNews::Problem(problem, text) => drop(store.problems.insert(*problem, text.clone())),
-            OffsiteNews::Rehearse(image) => drop(self.rehearse_backup(m, *image, BOOT_MILLIS, "")?),
+            OffsiteNews::Rehearse(image) => _ = self.rehearse_backup(m, *image, BOOT_MILLIS, "")?,
             OffsiteNews::Drill { passed, report } => {
                 (store.drill, store.drill_asked) =
                     (Some(OffsiteDrill { at: m.now, passed: *passed, report: report.clone() }), false);
