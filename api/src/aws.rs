@@ -1,5 +1,6 @@
 //! What the controller and the EC2-compatible endpoint know of each other, and the secrets of access keys (ADR 0108).
 
+pub use model::long_id;
 use std::sync::{Arc, OnceLock};
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};

@@ -7,7 +7,7 @@ use std::{fmt::Display, io, path::Path, str::FromStr};
 use model::{Firmware, quantity};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
-use crate::{error::ApiError, text};
+use crate::{error::ApiError, labels::Edits, text};
 
 /// The catalogue that the program brings, with the comments that explain its format.
 pub const BUILT_IN: &str = include_str!("catalogue.toml");
@@ -45,6 +45,30 @@ pub struct Entry {
     /// 0: any.
     #[serde(default, rename(deserialize = "min_memory"), deserialize_with = "size")]
     pub min_memory_bytes: u64,
+    #[serde(default)]
+    pub aws: AwsNames,
+}
+
+/// What stacks that were written for AWS search a vendor's image by. Each may be empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct AwsNames {
+    pub owner: String,
+    /// `{date}` stands for the day of the import.
+    pub name: String,
+    /// The path below `/aws/service/`.
+    pub parameter: String,
+}
+
+impl AwsNames {
+    /// The hidden labels in which an image keeps the three.
+    pub const KEYS: [&str; 3] = ["aws-owner", "aws-name", "aws-parameter"];
+
+    pub fn labels(&self, image: &str) -> Edits {
+        let given =
+            Self::KEYS.into_iter().zip([&self.owner, &self.name, &self.parameter]).filter(|it| !it.1.is_empty());
+        given.fold(Edits::default().on(image, ""), |edits, (key, value)| edits.hidden(key, value.trim()))
+    }
 }
 
 impl Catalogue {

@@ -8,6 +8,9 @@ use crate::proto::{ChangeLabelsRequest, Label, LabelChange, LabelEdit, LabelEdit
 
 /// Begins the key of a label that only stores a value, and that lists do not show.
 pub const HIDDEN: &str = model::Labels::HIDDEN;
+/// The hidden labels of machines that have an effect.
+pub const IN_METADATA: &str = model::Labels::IN_METADATA;
+pub const ENDS_WITH_SHUTDOWN: &str = model::Labels::ENDS_WITH_SHUTDOWN;
 /// The hexadecimal digits at the end of a long id.
 const LONG_ID_DIGITS: usize = 17;
 

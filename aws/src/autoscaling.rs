@@ -11,6 +11,8 @@ mod described;
 mod groups;
 mod members;
 mod policy;
+mod processes;
+mod refreshes;
 mod tags;
 mod targets;
 
@@ -24,7 +26,22 @@ pub(crate) const ACTIONS: &[Action] = actions! {
     DescribeAutoScalingGroups => groups::describe, "";
     SetDesiredCapacity => groups::set_desired, "";
     DisableMetricsCollection => groups::disable_metrics, "No group collects metrics.";
-    DescribeLifecycleHooks => groups::describe_hooks, "No group has hooks.";
+    DescribeLifecycleHooks => groups::describe_absent, "Always empty.";
+    DescribeLaunchConfigurations => groups::describe_absent, "Always empty.";
+    DescribeLoadBalancers => groups::describe_absent, "Always empty.";
+    DescribeScheduledActions => groups::describe_absent, "Always empty.";
+    DescribeNotificationConfigurations => groups::describe_absent, "Always empty.";
+    DescribeWarmPool => groups::describe_absent, "Always empty.";
+    StartInstanceRefresh => refreshes::start,
+        "A new instance must pass the checks of its target groups within 10 minutes after its warm-up, whatever the \
+         `HealthCheckType`. A change of the group's template cancels the refresh. Refused: alarms, bake time, rollback, and `Wait` \
+         while an instance is protected.";
+    DescribeInstanceRefreshes => refreshes::describe, "A group keeps its last 10.";
+    CancelInstanceRefresh => refreshes::cancel, "It ends at once, and terminates the new instances that are not ready.";
+    SuspendProcesses => processes::suspend, "`AZRebalance` and `ScheduledActions` never run, and are only stored.";
+    ResumeProcesses => processes::resume, "";
+    SetInstanceHealth => members::set_health, "`Unhealthy` begins the termination at once, so it is refused while that is suspended.";
+    DetachInstances => members::detach, "";
     DescribeAutoScalingInstances => members::describe, "";
     TerminateInstanceInAutoScalingGroup => members::terminate, "";
     SetInstanceProtection => members::protect, "";

@@ -2,7 +2,7 @@
 
 use crate::action::Action;
 
-mod absent;
+pub(crate) mod absent;
 pub(crate) mod addresses;
 pub(crate) mod gateways;
 pub(crate) mod images;
@@ -12,6 +12,7 @@ pub(crate) mod interfaces;
 pub(crate) mod key_pairs;
 pub(crate) mod launch_templates;
 pub(crate) mod network_acls;
+mod placement_groups;
 pub(crate) mod regions;
 pub(crate) mod route_tables;
 pub(crate) mod security_groups;
@@ -39,5 +40,6 @@ pub(crate) const ACTIONS: &[&[Action]] = &[
     route_tables::ACTIONS,
     gateways::ACTIONS,
     network_acls::ACTIONS,
+    placement_groups::ACTIONS,
     absent::ACTIONS,
 ];

@@ -13,6 +13,8 @@ use crate::{
 const MOST_FILTERS: usize = 50;
 const MOST_VALUES: usize = 200;
 const MOST_VALUE_CHARS: usize = 255;
+/// The path of a filter for what nothing has here.
+pub(crate) const NOTHING: &str = "_Nothing";
 
 pub(crate) struct Filter {
     values: Vec<String>,

@@ -6,8 +6,7 @@ use crate::{
     kinds::{KINDS, Kind},
 };
 
-/// Is added to the number of a part that has the prefix of other rows, such as a root volume.
-pub(crate) const PART: u64 = 100_000_000_000;
+pub(crate) use api::aws::long_id::{PART, SLOTS};
 
 impl Kind {
     pub fn not_found(&self, id: &str) -> Error {
@@ -93,7 +92,7 @@ impl Call {
     }
 
     pub fn zone_id(&self, letter: &str) -> String {
-        format!("{}-az{}", self.region(), letter.bytes().next().map_or(0, |byte| byte.saturating_sub(b'a') + 1))
+        api::aws::long_id::of_zone(self.region(), letter)
     }
 
     /// Returns the letter of the zone with this name or id.

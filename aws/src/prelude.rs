@@ -7,6 +7,7 @@ pub(crate) use crate::{
     action::Action,
     call::Call,
     error::{Answer, Error, Recode, Result},
+    filter::NOTHING,
     ids::*,
     kinds::*,
     params::Params,

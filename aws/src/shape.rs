@@ -23,6 +23,9 @@ pub(crate) struct Model {
 pub(crate) struct Operation {
     pub input: Option<String>,
     pub output: Option<String>,
+    /// The filters that AWS documents.
+    #[serde(default)]
+    pub filters: Vec<String>,
 }
 
 #[derive(Deserialize)]

@@ -8,6 +8,7 @@ const LEAST_MILLIS = 500;
 const ANYWAY_MILLIS = 5000;
 // The watch says something every five seconds, so a longer silence means that its controller is gone.
 const SILENCE_MILLIS = 8000;
+const COUNT_MILLIS = 10000;
 
 const watchAddress = () => `/v1/events?only=${byId("page").dataset.watched.replaceAll(" ", ",") || "nothing"}`;
 
@@ -84,8 +85,26 @@ function watch() {
   };
 }
 
+async function count() {
+  if (document.hidden) return;
+  const tenant = new URLSearchParams({ tenant: byId("search").form.tenant.value });
+  const counts = await fetch(`/counts?${tenant}`).then((answer) => answer.json()).catch(() => ({}));
+  for (const id of ["alerts", "running"]) byId(id).textContent = counts[id] ?? "";
+  byId("alerts").classList.toggle("bad", counts.alerts > 0);
+}
+
+function closeMenus(but) {
+  for (const menu of document.querySelectorAll(".dropdown[open]")) menu.open = menu.contains(but);
+}
+
 if (byId("page")) {
   prepare(byId("page"));
+  count();
+  setInterval(count, COUNT_MILLIS);
+  document.addEventListener("click", ({ target }) => {
+    closeMenus(target);
+    if (target.id === "tick-all") document.getElementsByName("_each").forEach((tick) => (tick.checked = target.checked));
+  });
   watch();
   if (!isStill()) anyway = setTimeout(renew, ANYWAY_MILLIS);
   document.addEventListener("visibilitychange", () => { watch(); if (!isStill()) renew(); });
@@ -95,6 +114,7 @@ if (byId("page")) {
     if (target.type !== "checkbox" || isFilled(target.form)) target.form?.setAttribute("data-keep", "");
   });
   document.addEventListener("keydown", (key) => {
+    if (key.key === "Escape") closeMenus(null);
     if (key.key !== "/" || key.target.matches("input, textarea, select")) return;
     key.preventDefault();
     byId("search").focus();

@@ -29,6 +29,7 @@ mod balancers;
 mod capacity;
 mod choices;
 mod cloud;
+mod counts;
 mod device_classes;
 mod form;
 mod frame;
@@ -38,6 +39,7 @@ mod images;
 mod key_pairs;
 mod labels;
 mod launch_templates;
+mod links;
 mod manual;
 mod merge;
 mod money;
@@ -52,6 +54,7 @@ mod quarantine;
 mod reference;
 mod routing;
 mod scaling_groups;
+mod search;
 mod security_groups;
 mod session;
 mod submit;
@@ -70,7 +73,8 @@ use visit::Visit;
 const POLICY: &str = "default-src 'self'; frame-ancestors 'none'; form-action 'self'; base-uri 'none'";
 
 /// Name, media type and content of each file below `/assets/`.
-const ASSETS: [(&str, &str, &str); 13] = [
+const ASSETS: [(&str, &str, &str); 14] = [
+    ("summary.js", "text/javascript", include_str!("../assets/summary.js")),
     ("console.css", "text/css", include_str!("../assets/console.css")),
     ("console.js", "text/javascript", include_str!("../assets/console.js")),
     ("graphs.css", "text/css", include_str!("../assets/graphs.css")),
@@ -185,6 +189,8 @@ async fn route(visit: &Visit<'_>) -> Result<Response<Body>, ApiError> {
     match parts[..] {
         ["vms", vm, "console"] => return vms::screens::serial(visit, vm).await,
         ["vms", vm, "screen"] => return vms::screens::screen(visit, vm).await,
+        ["find"] => return Ok(see_other(&links::find(visit).await?)),
+        ["counts"] => return counts::of_top_bar(visit).await,
         ["bill", invoice, kind @ ("csv" | "focus")] => return money::download(visit, invoice, kind).await,
         _ => {}
     }
@@ -205,7 +211,8 @@ fn page<'a>(visit: &'a Visit<'a>, parts: &[&'a str]) -> BoxFuture<'a, Result<Pag
             ready(Ok(frame::choose_tenant(visit))).boxed()
         }
         [""] => overview::page(visit).boxed(),
-        ["vms"] => vms::list(visit).boxed(),
+        ["vms"] => vms::list::page(visit).boxed(),
+        ["search"] => search::page(visit).boxed(),
         ["vms", "new"] => vms::create::page(visit).boxed(),
         ["vms", vm] => vms::summary::page(visit, vm).boxed(),
         ["vms", vm, "settings"] => vms::settings::page(visit, vm).boxed(),
@@ -276,4 +283,21 @@ fn see_other(place: &str) -> Response<Body> {
     let is_own =
         place.starts_with('/') && !place.starts_with("//") && place.bytes().all(|b| b.is_ascii_graphic() && b != b'\\');
     with(http::response(StatusCode::SEE_OTHER, "text/plain", ""), header::LOCATION, if is_own { place } else { "/" })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn each_page_is_in_a_group() {
+        let routes =
+            include_str!("console.rs").lines().filter_map(|line| line.trim().strip_prefix("[\"")?.split('"').next());
+        let grouped: Vec<_> =
+            api::groups::GROUPS.iter().flat_map(|it| it.entries.concat()).map(|page| page.0).collect();
+        let others: std::collections::BTreeSet<_> = routes.filter(|it| !grouped.contains(it)).collect();
+        assert_eq!(
+            others,
+            ["counts", "find", "manual", "search", "terminal"].into(),
+            "only these are reached otherwise"
+        );
+    }
 }

@@ -3,4 +3,5 @@
 pub(crate) mod autoscaler;
 mod membership;
 pub(crate) mod plan_loop;
+mod refreshes;
 mod scaling_groups;

@@ -200,7 +200,9 @@ impl Command {
             },
             Self::StoragePool(_) | Self::DeviceClass(_) => Right::Operator,
             Self::TargetGroup(TargetGroupCommand::Release { .. })
-            | Self::ScalingGroup(A::Tend { .. } | A::Resize { .. } | A::Replace { .. }) => Right::Controller,
+            | Self::ScalingGroup(A::Tend { .. } | A::Resize { .. } | A::Replace { .. } | A::Accept { .. }) => {
+                Right::Controller
+            }
             Self::Alert(command) => match command {
                 E::CreateReceiver { key, .. } | E::ConfirmReceiver { key, .. } | E::DeleteReceiver { key } => {
                     if key.0 == crate::OPERATORS { Right::Operator } else { Right::Admin }

@@ -198,7 +198,12 @@ impl Command {
             }
             Self::Host(HostCommand::Describe { survey, .. }) => *survey != survey.clone().of_level_2(),
             Self::Vm(VmCommand::SetHardware { choice, .. }) => choice.is_of_level_3(),
-            Self::Labelled(labelled) => labelled.command.is_of_basis_level(),
+            Self::Labelled(it) => {
+                it.command.is_of_basis_level() || it.changes.iter().any(|it| crate::Labels::has_option(&it.1.set))
+            }
+            Self::Label(crate::LabelCommand::Change { change, .. }) => crate::Labels::has_option(&change.set),
+            Self::ScalingGroup(command) => command.is_of_level_3(),
+            Self::Balancer(BalancerCommand::Configure { subnets, .. }) => !subnets.is_empty(),
             Self::Vm(VmCommand::Create { extras, .. }) => {
                 extras.needs_whole_backups() || extras.hardware.is_of_level_3()
             }
@@ -206,7 +211,7 @@ impl Command {
             Self::LaunchTemplate(
                 crate::LaunchTemplateCommand::Create { machine, .. }
                 | crate::LaunchTemplateCommand::AddVersion { machine, .. },
-            ) => machine.options.is_some(),
+            ) => machine.options.is_some() || machine.labels.values().any(crate::Labels::has_option),
             Self::Volume(
                 VolumeCommand::SetBackups { .. } | VolumeCommand::Create { source: crate::VolumeSource::Part(..), .. },
             )

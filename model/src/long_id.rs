@@ -7,6 +7,15 @@ use crate::{Digest, Noun, State};
 
 const MARK_DIGITS: usize = 5;
 const NUMBER_DIGITS: usize = 12;
+/// Is added to the number of a part that has the prefix of other rows, such as a root volume.
+pub const PART: u64 = 100_000_000_000;
+/// The last digit of an interface's id is its card's slot, and the others are its machine's number.
+pub const SLOTS: u64 = 10;
+
+/// Returns the id of the zone with this letter; empty without one.
+pub fn of_zone(region: &str, letter: &str) -> String {
+    letter.bytes().next().map(|byte| format!("{region}-az{}", byte.saturating_sub(b'a') + 1)).unwrap_or_default()
+}
 
 /// Returns the digits that stand for a cloud. The first is a letter, so that no reader takes the id for a number.
 pub fn mark(cloud_id: &str) -> String {

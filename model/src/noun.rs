@@ -43,6 +43,7 @@ pub use pool::{
 pub use provider::{Attachment, KernelFeature, Wiring};
 pub use quorum::{Held, INDICES_PER_SECOND, Quorum, Rebuilding};
 pub use receiver::*;
+pub use refresh::*;
 pub use rehearsal::{Rehearsal, Rehearsed, Verdict};
 pub use route_table::*;
 pub use run_end::{AbruptEnd, EndKind, RunEnd};
@@ -92,6 +93,7 @@ mod pool;
 mod provider;
 mod quorum;
 mod receiver;
+mod refresh;
 mod rehearsal;
 mod route_table;
 mod run_end;

@@ -126,8 +126,8 @@ impl Revised for ScalingGroup {
     fn settings(&self, state: &State) -> Vec<u8> {
         let protected: Vec<_> =
             self.members.iter().filter(|(_, it)| it.protected != self.protects_new).map(|(vm, _)| vm).collect();
-        let (members, failure, activities, resized_at) = Default::default();
-        labelled(state, self, (Self { members, failure, activities, resized_at, ..self.clone() }, protected))
+        let (members, failure, activities, resized_at, refreshes) = Default::default();
+        labelled(state, self, (Self { members, failure, activities, resized_at, refreshes, ..self.clone() }, protected))
     }
 }
 

@@ -6,6 +6,7 @@ pub use crate::Load;
 pub use tracker::Tracker;
 pub(crate) use upkeep::Upkeep;
 
+mod refresh;
 mod tracker;
 mod upkeep;
 

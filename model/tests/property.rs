@@ -116,7 +116,8 @@ proptest! {
                 prop_assert!(new.generation >= old.generation);
                 if new.generation == old.generation {
                     let woken = after.clone().take_woken().contains(&node.id);
-                    let [old, new] = [old, new].map(|whole| normalised(after, whole));
+                    let [mut old, mut new] = [old, new].map(|whole| normalised(after, whole));
+                    old.vms.iter_mut().chain(&mut new.vms).filter(|_| woken).for_each(|vm| vm.metadata.values.clear());
                     let tunnels = if woken { new.networks.clone() } else { old.networks };
                     prop_assert_eq!(Assignment { networks: tunnels, ..old }, new, "after {:?}", entry);
                 }

@@ -85,6 +85,8 @@ pub struct GuestSpec {
     pub base_parts: ImageParts,
     /// Part of cloud-init's instance id.
     pub seed_revision: u32,
+    /// The guest should link the device names of EC2 to its volumes.
+    pub links_devices: bool,
     pub hardware: Hardware,
     pub disk_limit: DiskLimit,
     /// The machine's volumes, as the assignment has them. A root volume takes the place of the overlay.

@@ -32,6 +32,8 @@ use tokio::{
 
 use crate::{clock, director, host::Host, view::View};
 
+mod values;
+
 /// Pause between two checks for networks that have no metadata listener yet.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Ends a connection of a guest that does not read or write.
@@ -249,73 +251,10 @@ fn guest<'a>(assignment: &'a Assignment, asked: &Asked) -> Option<(&'a DesiredVm
 
 /// Answers a request that has the right to the guest's metadata.
 fn told(vm: &DesiredVm, lease: &DesiredNic, asked: &Asked) -> Answer {
-    match (asked.method, metadata(vm, lease, asked.path)) {
+    match (asked.method, values::at(vm, lease, asked.path)) {
         (&Method::GET, Some(bytes)) => (StatusCode::OK, bytes),
         (&Method::GET, None) => (StatusCode::NOT_FOUND, Vec::new()),
         _ => (StatusCode::METHOD_NOT_ALLOWED, Vec::new()),
-    }
-}
-
-/// Returns the metadata at an EC2-style path; `None` if there is none.
-fn metadata(vm: &DesiredVm, lease: &DesiredNic, path: &str) -> Option<Vec<u8>> {
-    let (version, path) = path.trim_start_matches('/').split_once('/').unwrap_or((path, ""));
-    let is_version = version == "latest" || version.split('-').all(|part| part.parse::<u16>().is_ok());
-    let found: Vec<u8> = match is_version.then(|| path.trim_end_matches('/'))? {
-        "" if vm.user_bytes().is_empty() => "meta-data".into(),
-        "" => "meta-data\nuser-data".into(),
-        "user-data" => vm.user_bytes().into(),
-        path => match path.strip_prefix("meta-data/public-keys") {
-            Some(path) => public_keys(vm, path)?.into(),
-            None => entry(vm, lease, path)?.into(),
-        },
-    };
-    Some(found).filter(|bytes| !bytes.is_empty())
-}
-
-fn public_keys(vm: &DesiredVm, path: &str) -> Option<String> {
-    let mut parts = path.trim_start_matches('/').splitn(2, '/');
-    let key = parts.next().and_then(|number| vm.ssh_keys.get(number.parse::<usize>().ok()?));
-    let line = |at| match &vm.metadata.key_pair {
-        pair if at == 0 && !pair.is_empty() => format!("0={pair}\n"),
-        _ => format!("{at}=key-{at}\n"),
-    };
-    match (key, parts.next()) {
-        (None, _) if path.is_empty() => Some((0..vm.ssh_keys.len()).map(line).collect()),
-        (Some(_), None) => Some("openssh-key".into()),
-        (Some(key), Some("openssh-key")) => Some(key.clone()),
-        _ => None,
-    }
-}
-
-/// Returns a value below `meta-data`, or the names in a folder.
-fn entry(vm: &DesiredVm, lease: &DesiredNic, path: &str) -> Option<String> {
-    let more = &vm.metadata;
-    let has_long_id = !more.long_id.is_empty();
-    let values = [
-        ("ami-id", more.image_id.clone()),
-        ("ami-launch-index", if has_long_id { more.launch_index.to_string() } else { String::new() }),
-        ("hostname", vm.name.clone()),
-        ("instance-id", if has_long_id { more.long_id.clone() } else { vm.vm.to_string() }),
-        ("instance-type", more.flavor.clone()),
-        ("local-hostname", vm.name.clone()),
-        ("local-ipv4", lease.ip.to_string()),
-        ("mac", lease.mac.to_string()),
-        ("placement/availability-zone", format!("{}{}", more.region, more.zone)),
-        ("placement/region", more.region.clone()),
-        ("public-ipv4", lease.floating.map(|ip| ip.to_string()).unwrap_or_default()),
-    ];
-    let mut values = values.into_iter().filter(|(_, value)| !value.is_empty());
-    match path {
-        "meta-data" => {
-            let mut names: Vec<&str> = values.filter_map(|(name, _)| name.split_inclusive('/').next()).collect();
-            names.dedup();
-            names.extend((!vm.ssh_keys.is_empty()).then_some("public-keys/"));
-            Some(names.join("\n"))
-        }
-        "meta-data/placement" => {
-            Some(values.filter_map(|(name, _)| name.strip_prefix("placement/")).collect::<Vec<_>>().join("\n"))
-        }
-        path => values.find(|(name, _)| path.strip_prefix("meta-data/") == Some(*name)).map(|(_, value)| value),
     }
 }
 

@@ -208,6 +208,7 @@ impl Host {
             disks: Default::default(),
             base_parts: Default::default(),
             seed_revision: 0,
+            links_devices: false,
             hardware: Default::default(),
             disk_limit: Default::default(),
             volumes: vec![],

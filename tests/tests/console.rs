@@ -19,3 +19,8 @@ fn a_first_afternoon_needs_no_command_line() {
 fn an_operator_needs_no_command_line() {
     tests::accept::console::operator_tasks().expect("an_operator_needs_no_command_line");
 }
+
+#[test]
+fn what_matters_is_in_view_or_two_clicks_away() {
+    tests::accept::console::short_ways().expect("what_matters_is_in_view_or_two_clicks_away");
+}

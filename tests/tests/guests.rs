@@ -170,6 +170,7 @@ fn debians_cloud_init_reads_the_seeds() {
             disks: Default::default(),
             base_parts: Default::default(),
             seed_revision: 0,
+            links_devices: false,
             hardware: Default::default(),
             disk_limit: Default::default(),
             volumes: Default::default(),

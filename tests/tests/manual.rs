@@ -46,6 +46,57 @@ fn the_reference_has_every_setting() {
     is_generated("reference/settings.md", "Settings", &page);
 }
 
+/// Checks the rows whose constants the model exports.
+#[test]
+fn the_limits_are_those_of_the_code() {
+    use model::*;
+    let size = |bytes: u64| api::size_text(bytes);
+    let rows = [
+        ("key pairs of a tenant", KeyPair::MOST.to_string()),
+        (
+            "labels of a thing;",
+            format!(
+                "{}; {} characters; {} characters; {}",
+                Labels::MOST,
+                Labels::MOST_KEY_CHARS,
+                Labels::MOST_VALUE_CHARS,
+                size(Labels::MOST_TENANT_BYTES)
+            ),
+        ),
+        (
+            "launch templates of",
+            format!(
+                "{}, with {} in all their versions; {}",
+                LaunchTemplate::MOST,
+                size(LaunchTemplate::MOST_TENANT_BYTES),
+                LaunchTemplate::MOST_VERSIONS
+            ),
+        ),
+        (
+            "scaling groups of",
+            format!("{0}; {1}, {2} and {2}", ScalingGroup::MOST, ScalingGroup::MOST_MEMBERS, ScalingGroup::MOST_NAMED),
+        ),
+        ("device classes of", format!("{}; {}", DeviceClass::MOST, DeviceClass::MOST_FUNCTIONS)),
+        ("CD drives", Devices::DRIVES.to_string()),
+        (
+            "a volume |",
+            format!(
+                "whole MiB, up to {}; a name of up to {} characters, not like `root-17`; {} snapshots",
+                size(Volume::MOST_BYTES),
+                DataDisk::MOST_NAME_BYTES,
+                Volume::MOST_SNAPSHOTS
+            ),
+        ),
+        ("volumes of a machine", format!("{}, beside its root disk and its data disks", Volume::MOST_ATTACHED)),
+        ("tenants that an image", Sharing::MOST.to_string()),
+    ];
+    let page = fs::read_to_string(docs().join("reference/limits.md")).unwrap().replace(",000", "000");
+    for (what, limit) in rows {
+        let row = page.lines().find(|line| line.starts_with(&format!("| {what}"))).expect(what);
+        assert!(row.ends_with(&format!("| {limit} |")), "{row} should say: {limit}");
+    }
+}
+
 #[test]
 fn the_reference_has_every_metric() {
     let mut page = String::from(
@@ -100,7 +151,7 @@ fn scrape() -> String {
 fn the_reference_has_every_command() {
     let (root, mut page) = (trefoil::command(), String::from("## Options of every command\n\n"));
     page += &arguments(&root);
-    root.get_subcommands().for_each(|noun| describe(noun, "trefoil", &mut page));
+    describe_below(&root, "trefoil", &mut page);
     is_generated("reference/commands.md", "Commands", &page);
 }
 
@@ -115,7 +166,19 @@ fn describe(command: &Command, parent: &str, page: &mut String) {
     if let Some(example) = command.get_after_long_help().or(command.get_after_help()) {
         write!(page, "```text\n{example}\n```\n\n").unwrap();
     }
-    command.get_subcommands().for_each(|verb| describe(verb, &name, page));
+    describe_below(command, &name, page);
+}
+
+fn describe_below(command: &Command, name: &str, page: &mut String) {
+    let groups = api::groups::below(command.get_name());
+    for group in groups {
+        let links: Vec<_> =
+            group.commands.split(' ').map(|it| format!("[{it}](#{}-{it})", name.replace(' ', "-"))).collect();
+        write!(page, "**{}:** {}\n\n", group.heading, links.join(", ")).unwrap();
+    }
+    let mut all: Vec<_> = command.get_subcommands().collect();
+    all.sort_by_key(|one| groups.iter().flat_map(|it| it.commands.split(' ')).position(|it| it == one.get_name()));
+    all.into_iter().for_each(|it| describe(it, name, page));
 }
 
 fn arguments(command: &Command) -> String {
@@ -146,13 +209,45 @@ fn cell(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ").replace('|', "\\|")
 }
 
+/// These tables say more than the help, so they are held to the parser and not generated.
+#[test]
+fn the_tables_of_commands_have_only_commands_and_flags_that_exist() {
+    let (mut root, mut wrong, mut rows) = (trefoil::command(), Vec::new(), 0);
+    root.build();
+    let all_flags = fs::read_to_string(docs().join("reference/commands.md")).unwrap();
+    for page in ["using", "operating"].iter().flat_map(|folder| pages(&docs().join(folder))) {
+        let text = fs::read_to_string(&page).unwrap();
+        for (row, example) in text.lines().filter_map(|line| line.strip_suffix("` |")?.rsplit_once(" | `trefoil ")) {
+            let words = example.split('`').next().unwrap().split(' ').take_while(|word| *word != "--");
+            let command = words.clone().fold(&root, |at, word| at.find_subcommand(word).unwrap_or(at));
+            let has = |flag: &str| command.get_arguments().any(|it| it.get_long() == flag.split('=').next());
+            let mut named = row.split("`--").skip(1).filter_map(|rest| rest.split(['`', ' ', '=']).next());
+            let is_right = words.filter_map(|word| word.strip_prefix("--")).all(has)
+                && named.all(|flag| all_flags.contains(&format!("`--{flag}")));
+            wrong.extend(
+                (!is_right || command.is_subcommand_required_set()).then(|| format!("{}: {example}", page.display())),
+            );
+            rows += 1;
+        }
+    }
+    assert!(wrong.is_empty() && rows > 150, "of {rows}: {wrong:#?}");
+}
+
 #[test]
 fn the_index_has_every_decision() {
-    let mut page = String::from("| decision | status |\n| --- | --- |\n");
-    for path in pages(&docs().join("adr")).iter().filter(|path| !path.ends_with("README.md")) {
-        let (text, file) = (fs::read_to_string(path).unwrap(), path.file_name().unwrap().display());
-        let [title, status] = [0, 1].map(|number| cell(text.split("\n\n").nth(number).unwrap()));
-        writeln!(page, "| [{}]({file}) | {status} |", title.trim_start_matches("# ")).unwrap();
+    let mut page = String::from("| decision | status | changed or extended by |\n| --- | --- | --- |\n");
+    let head = |path: &PathBuf| {
+        let text = fs::read_to_string(path).unwrap();
+        (
+            path.file_name().unwrap().display().to_string(),
+            [0, 1].map(|number| cell(text.split("\n\n").nth(number).unwrap())),
+        )
+    };
+    let all: Vec<_> = pages(&docs().join("adr")).iter().filter(|path| !path.ends_with("README.md")).map(head).collect();
+    for (file, [title, status]) in &all {
+        let later: Vec<_> =
+            all.iter().filter(|it| it.0 > *file && it.1[1].contains(&file[..4])).map(|it| &it.0[..4]).collect();
+        writeln!(page, "| [{}]({file}) | {status} | {} |", title.trim_start_matches("# "), later.join(", ")).unwrap();
     }
     is_generated("adr/README.md", "Decisions", &page);
 }

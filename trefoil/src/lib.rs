@@ -6,6 +6,7 @@
 
 mod arguments;
 mod completion;
+mod help;
 mod logging;
 mod man;
 
@@ -34,7 +35,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     if arguments.iter().skip(1).eq(["agent", "read-backup"]) {
         return cli::read_backup();
     }
-    let parsed = command().try_get_matches_from(&arguments).and_then(|found| {
+    let parsed = help::grouped(command()).try_get_matches_from(&arguments).and_then(|found| {
         let mut cli = Cli::from_arg_matches(&found)?;
         cli.global.labels = cli::labels::given(&found);
         Ok(cli)

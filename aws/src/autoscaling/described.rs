@@ -47,7 +47,7 @@ pub(super) fn zones(cx: &Call, row: &proto::ScalingGroup) -> Vec<String> {
     zones
 }
 
-fn template(cx: &Call, template: Option<&proto::GroupPart>, version: &str) -> Value {
+pub(super) fn template(cx: &Call, template: Option<&proto::GroupPart>, version: &str) -> Value {
     json!({
         "LaunchTemplateId": template.map(|it| cx.id(&LAUNCH_TEMPLATE, &it.id)),
         "LaunchTemplateName": template.map(|it| &it.name).filter(|name| !name.is_empty()),
@@ -67,6 +67,9 @@ pub(super) fn group(cx: &Call, row: &proto::ScalingGroup) -> Value {
     let policies: Vec<&str> =
         if row.removal.is_empty() { vec!["Default"] } else { row.removal.iter().filter_map(policy).collect() };
     let (zones, arns) = (zones(cx, row), targets::arns(cx, row));
+    let bounds = row
+        .refresh_bounds
+        .map(|it| json!({ "MinHealthyPercentage": it.min_percent, "MaxHealthyPercentage": it.max_percent }));
     let [distribution, reservation, unit] = STORED.map(|(_, key, _)| row.labels.hidden(key));
     json!({
         "AutoScalingGroupName": name_of(row),
@@ -88,7 +91,9 @@ pub(super) fn group(cx: &Call, row: &proto::ScalingGroup) -> Value {
         "HealthCheckGracePeriod": row.grace_millis / 1000,
         "Instances": row.members.iter().map(|member| instance(cx, member)).collect::<Value>(),
         "CreatedTime": row.created_at_millis,
-        "SuspendedProcesses": [],
+        "SuspendedProcesses": super::processes::suspended(row),
+        "MaxInstanceLifetime": (row.lifetime_millis > 0).then_some(row.lifetime_millis / 1000),
+        "InstanceMaintenancePolicy": bounds,
         "EnabledMetrics": [],
         "Status": row.deleting.then_some("Delete in progress"),
         "Tags": tags::of(row),
@@ -125,6 +130,7 @@ pub(super) fn activity(cx: &Call, row: &proto::ScalingGroup, it: &proto::Scaling
     let description = match (it.kind.as_str(), instance.as_str()) {
         ("launch", "") => "Launching a new EC2 instance".into(),
         ("launch", id) => format!("Launching a new EC2 instance: {id}"),
+        ("release", id) => format!("Detaching EC2 instance: {id}"),
         (_, id) => format!("Terminating EC2 instance: {id}"),
     };
     json!({
@@ -135,15 +141,19 @@ pub(super) fn activity(cx: &Call, row: &proto::ScalingGroup, it: &proto::Scaling
         "Cause": cx.with_long_ids(&it.cause),
         "StartTime": it.started_at_millis,
         "EndTime": is_over.then_some(it.ended_at_millis),
-        "StatusCode": match it.state.as_str() {
-            "done" => "Successful",
-            "failed" => "Failed",
-            "cancelled" => "Cancelled",
-            _ => "InProgress",
-        },
+        "StatusCode": status(&it.state),
         "StatusMessage": (!it.reason.is_empty()).then(|| cx.with_long_ids(&it.reason)),
         "Progress": if is_over { 100 } else { 50 },
         // The newest comes first.
         "_Position": format!("{:020} {:020} {:020}", u64::MAX - it.started_at_millis, number_of(&row.id), u64::MAX - it.number),
     })
+}
+
+pub(super) fn status(state: &str) -> &'static str {
+    match state {
+        "done" => "Successful",
+        "failed" => "Failed",
+        "cancelled" => "Cancelled",
+        _ => "InProgress",
+    }
 }

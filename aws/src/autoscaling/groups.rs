@@ -13,11 +13,8 @@ use crate::{
 };
 
 /// Parameters that are accepted only with the value that asks for nothing.
-const ONLY: [(&str, &str); 7] = [
+const ONLY: [(&str, &str); 4] = [
     ("CapacityRebalance", "false"),
-    ("MaxInstanceLifetime", "0"),
-    ("InstanceMaintenancePolicy.MinHealthyPercentage", "-1"),
-    ("InstanceMaintenancePolicy.MaxHealthyPercentage", "-1"),
     ("AvailabilityZoneImpairmentPolicy.ZonalShiftEnabled", "false"),
     ("InstanceLifecyclePolicy.RetentionTriggers.TerminateHookAbandon", "terminate"),
     ("DeletionProtection", "none"),
@@ -94,6 +91,10 @@ async fn take_settings(
             .map(|seconds| seconds.saturating_mul(1000)),
         clears_warmup: warmup == Some(-1),
         protects_new: cx.flag("NewInstancesProtectedFromScaleIn"),
+        // What changes nothing is left out, so that it needs no feature level.
+        lifetime_millis: take_millis(cx, "MaxInstanceLifetime")?
+            .filter(|it| *it != old.map_or(0, |old| old.lifetime_millis)),
+        refresh_bounds: take_bounds(cx)?.filter(|it| *it != old.and_then(|old| old.refresh_bounds).unwrap_or_default()),
         removal: cx.texts("TerminationPolicies").iter().map(removal).collect::<Result<_>>()?,
         ..Default::default()
     };
@@ -120,9 +121,23 @@ async fn take_settings(
     Ok((request, edits))
 }
 
+fn take_bounds(cx: &Call) -> Result<Option<proto::RefreshBounds>> {
+    let policy = cx.within("InstanceMaintenancePolicy");
+    match (policy.integer("MinHealthyPercentage"), policy.integer("MaxHealthyPercentage")) {
+        (None, None) => Ok(None),
+        (None | Some(-1), None | Some(-1)) => Ok(Some(Default::default())),
+        (Some(min @ 0..=100), Some(max @ 100..=200)) => {
+            Ok(Some(proto::RefreshBounds { min_percent: min as u32, max_percent: max as u32 }))
+        }
+        _ => Err(refused(
+            "An InstanceMaintenancePolicy has a minimum of 0 to 100 and a maximum of 100 to 200, or -1 for both.",
+        )),
+    }
+}
+
 /// Clients send back what they have read, which has both the id and the name. The id counts then.
-fn take_template(cx: &Call) -> Params {
-    let template = cx.within("LaunchTemplate");
+pub(super) fn take_template(params: &Params) -> Params {
+    let template = params.within("LaunchTemplate");
     if let Some(id) = template.text("LaunchTemplateId") {
         template.text("LaunchTemplateName");
         template.put("LaunchTemplateId", &id.into());
@@ -204,7 +219,21 @@ pub(super) async fn disable_metrics(cx: &Call) -> Answer {
     take_group(cx).await.map(|_| json!({}))
 }
 
-pub(super) async fn describe_hooks(cx: &Call) -> Answer {
-    cx.texts("LifecycleHookNames");
-    take_group(cx).await.map(|_| json!({ "LifecycleHooks": [] }))
+/// Lists what no group has.
+pub(super) async fn describe_absent(cx: &Call) -> Answer {
+    take_managed(cx);
+    for choice in [
+        "LifecycleHookNames",
+        "LaunchConfigurationNames",
+        "ScheduledActionNames",
+        "AutoScalingGroupNames",
+        "StartTime",
+        "EndTime",
+    ] {
+        cx.tree(choice);
+    }
+    if let Some(name) = cx.text("AutoScalingGroupName") {
+        super::find(cx, &name).await?;
+    }
+    crate::ec2::absent::describe(cx).await
 }

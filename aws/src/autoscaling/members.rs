@@ -37,13 +37,52 @@ pub(super) async fn terminate(cx: &Call) -> Answer {
     };
     let row = take_one_or_all(cx).await?.into_iter().find(knows);
     let row = row.ok_or_else(|| refused("Instance Id not found: no group has that instance."))?;
-    let request =
-        proto::RemoveGroupMembersRequest { tenant: cx.tenant(), name: row.id.clone(), vms: vms.clone(), shrink };
-    let changed = cx.change::<proto::ScalingGroup>("RemoveGroupMembers", request).await;
-    let changed = changed.map_err(|error| recoded(name_of(&row), error))?;
-    let ends = changed.activities.iter().filter(|it| it.kind == "delete" && vms.contains(&it.vm));
-    let ends: Vec<Value> = ends.map(|it| described::activity(cx, &changed, it)).collect();
+    let ends = remove(cx, &row, vms, shrink, false).await?;
     Ok(if is_one { json!({ "Activity": ends.first() }) } else { json!({ "Activities": ends }) })
+}
+
+/// Returns the activities that it has begun.
+async fn remove(
+    cx: &Call,
+    row: &proto::ScalingGroup,
+    vms: Vec<String>,
+    shrink: bool,
+    keep: bool,
+) -> Result<Vec<Value>> {
+    let request =
+        proto::RemoveGroupMembersRequest { tenant: cx.tenant(), name: row.id.clone(), vms: vms.clone(), shrink, keep };
+    let changed = cx.change::<proto::ScalingGroup>("RemoveGroupMembers", request).await;
+    let changed = changed.map_err(|error| recoded(name_of(row), error))?;
+    let ends = changed.activities.iter().filter(|it| it.kind != "launch" && vms.contains(&it.vm));
+    Ok(ends.map(|it| described::activity(cx, &changed, it)).collect())
+}
+
+pub(super) async fn detach(cx: &Call) -> Answer {
+    let (row, vms) = (take_group(cx).await?, cx.take_ids("InstanceIds", &INSTANCE)?);
+    Ok(
+        json!({ "Activities": remove(cx, &row, vms, cx.flag("ShouldDecrementDesiredCapacity") == Some(true), true).await? }),
+    )
+}
+
+pub(super) async fn set_health(cx: &Call) -> Answer {
+    let (vm, groups) = (cx.take_id("InstanceId", &INSTANCE)?, all(cx).await?);
+    let is_healthy =
+        cx.choice("HealthStatus", "Healthy|Unhealthy")?.ok_or_else(|| Error::missing("HealthStatus"))? == "Healthy";
+    let respects_grace = cx.flag("ShouldRespectGracePeriod") != Some(false);
+    let found = groups.iter().find_map(|row| Some((row, row.members.iter().find(|it| it.id == vm)?)));
+    let (row, member) = found.ok_or_else(|| refused("Instance Id not found: no group has that instance."))?;
+    let age =
+        (std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64).saturating_sub(member.since_millis);
+    match (is_healthy, ["draining", "deleting"].contains(&member.stage.as_str())) {
+        (true, true) => return Err(refused("The instance is being terminated.")),
+        (true, false) | (false, true) => cx.may_change()?,
+        _ if respects_grace && age < row.grace_millis => return Err(refused("The instance is in its grace period.")),
+        _ if row.suspended.iter().any(|it| it == "replace" || it == "delete") => {
+            return Err(refused("ReplaceUnhealthy or Terminate is suspended."));
+        }
+        _ => drop(remove(cx, row, vec![vm], false, false).await?),
+    }
+    Ok(json!({}))
 }
 
 pub(super) async fn protect(cx: &Call) -> Answer {

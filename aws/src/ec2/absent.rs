@@ -29,10 +29,12 @@ const IDS: [(&str, &str); 10] = [
     ("AssociationIds", "InvalidAssociationID.NotFound"),
 ];
 
-async fn describe(cx: &Call) -> Answer {
+pub(crate) async fn describe(cx: &Call) -> Answer {
     let output = cx.model.actions.get(cx.action).and_then(|action| cx.model.shape(action.output.as_deref()?));
-    let rows = output.and_then(|shape| shape.members.iter().find(|(name, _)| *name != "NextToken"));
+    let rows = output.and_then(|shape| shape.members.iter().find(|(_, it)| cx.model.element(&it.shape) != it.shape));
     let (member, rows) = rows.ok_or_else(|| Error::internal("the model has no list".to_owned()))?;
-    let list = cx.listing(cx.model.element(&rows.shape), "", &[])?;
+    let documented = cx.model.actions.get(cx.action).into_iter().flat_map(|action| &action.filters);
+    let aliases: Vec<_> = documented.map(|name| (name.as_str(), NOTHING)).collect();
+    let list = cx.listing(cx.model.element(&rows.shape), "", &aliases)?;
     IDS.into_iter().try_fold(list, |list, (ids, missing)| list.among(ids, "id", missing))?.page(member, Vec::new())
 }

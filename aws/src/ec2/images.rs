@@ -11,10 +11,16 @@ use super::{
 };
 use crate::{clock, prelude::*};
 
+mod aliases;
+
+pub(crate) use aliases::{parameter, to_launch};
+
 pub(crate) const ACTIONS: &[Action] = actions! {
     CreateImage => create, "Holds only the root disk: exclude each other volume with `NoDevice`. Without `NoReboot`, a running \
         instance is stopped for the copy and started afterwards. The image fails if the instance is terminated before it is available.";
-    DescribeImages => describe, "The owner `amazon` means public images. Backups and ISOs are not listed.";
+    DescribeImages => describe, "The owner `amazon` means public images. An image from the catalogue is also found by its \
+        vendor's account and name. Backups and ISOs are not listed.";
+    CopyImage => copy, "Within the one region. The copy is available at once.";
     DeregisterImage => deregister, "Always deletes the image's snapshot too.";
     DescribeImageAttribute => describe_attribute, "";
     ModifyImageAttribute => modify_attribute, "Changes `description` and `launchPermission`. A `UserId` is a tenant's name. Only \
@@ -54,7 +60,7 @@ pub(super) fn is_owned_by(cx: &Call, image: &proto::Image, owners: &[String]) ->
     let means_it = |given: &String| match given.as_str() {
         "self" => owner(image) == cx.account(),
         "amazon" => image.shared_with_all,
-        account => owner(image) == account,
+        account => owner(image) == account || aliases::of_vendor(cx, image)[0] == Some(account),
     };
     owners.is_empty() || owners.iter().any(means_it)
 }
@@ -78,18 +84,33 @@ pub(super) fn take_description(params: &Params, name: &str) -> Result<Option<Str
     }
 }
 
-async fn create(cx: &Call) -> Answer {
-    let (instance, name) = (cx.required("InstanceId")?, cx.required("Name")?);
+/// Takes the tags and the description of a new image.
+fn take_labels(cx: &Call, name: &str) -> Result<Edits> {
     if !(3..=128).contains(&name.chars().count()) {
         return Err(Error::new("InvalidAMIName.Malformed", "The name of an image must have 3 to 128 characters."));
     }
+    let edits = tags::take(cx, &[("image", Noun::Image, ""), ("snapshot", Noun::Image, snapshots::OF_IMAGE)])?;
+    let description = take_description(cx, "Description")?.filter(|text| !text.is_empty());
+    Ok(description.into_iter().fold(edits.on_created().title(name), |edits, text| edits.hidden("description", text)))
+}
+
+async fn copy(cx: &Call) -> Answer {
+    cx.only("SourceRegion", cx.region())?;
+    cx.only("Encrypted", "false")?;
+    let (title, source) = (cx.required("Name")?, find(cx, &cx.required("SourceImageId")?).await?);
+    let tags = if cx.flag("CopyImageTags") == Some(true) { source.labels.values() } else { &[] };
+    let edits =
+        tags.iter().fold(Edits::default(), |edits, it| edits.label(&it.key, &it.value)).and(take_labels(cx, &title)?);
+    let name = format!("copy-{:.12}", blake3::hash(title.as_bytes()).to_hex().as_str());
+    let request = proto::CopyImageRequest { tenant: cx.tenant(), image: source.id, name };
+    Ok(json!({ "ImageId": cx.id(&IMAGE, &cx.change_labeled::<proto::Image>("CopyImage", request, &edits).await?.id) }))
+}
+
+async fn create(cx: &Call) -> Answer {
+    let instance = cx.required("InstanceId")?;
     cx.only("SnapshotLocation", "regional")?;
     let stop = cx.flag("NoReboot") != Some(true);
-    let mut edits = tags::take(cx, &[("image", Noun::Image, ""), ("snapshot", Noun::Image, snapshots::OF_IMAGE)])?;
-    edits = edits.on_created().title(name).hidden("instance", &instance);
-    if let Some(description) = take_description(cx, "Description")?.filter(|text| !text.is_empty()) {
-        edits = edits.hidden("description", description);
-    }
+    let mut edits = take_labels(cx, &cx.required("Name")?)?.hidden("instance", &instance);
     let vm = super::instances::find(cx, &cx.native(&INSTANCE, &instance)?).await?;
     if let Some(kind) = take_mappings(cx, &vm)? {
         edits = edits.hidden("type", kind);
@@ -127,6 +148,11 @@ fn take_mappings(cx: &Call, vm: &proto::Vm) -> Result<Option<String>> {
 async fn describe(cx: &Call) -> Answer {
     let aliases = [("is-public", "Public"), ("owner-alias", "ImageOwnerAlias"), ("manifest-location", "ImageLocation")];
     let more = [
+        ("name", "_Names"),
+        ("owner-id", "_Owners"),
+        ("instance-type-specification.supported-instance-type", NOTHING),
+        ("instance-type-specification.unsupported-instance-type", NOTHING),
+        ("owner-organization-path", NOTHING),
         ("block-device-mapping.delete-on-termination", "BlockDeviceMappings.Ebs.DeleteOnTermination"),
         ("block-device-mapping.encrypted", "BlockDeviceMappings.Ebs.Encrypted"),
         ("block-device-mapping.snapshot-id", "BlockDeviceMappings.Ebs.SnapshotId"),
@@ -167,7 +193,11 @@ fn described(cx: &Call, image: &proto::Image) -> Value {
     let name = image.labels.name_or(image.name.rsplit('/').next().unwrap_or_default());
     let is_windows = image.needs.as_ref().is_some_and(|needs| needs.hardware == "windows");
     let failure = image.health.as_ref().filter(|_| image.status == "failed");
+    let [vendor, pattern, _] = aliases::of_vendor(cx, image);
+    let on_aws = pattern.map(|it| it.replace("{date}", &clock::text(image.created_at_millis)[..10].replace('-', "")));
     json!({
+        "_Names": [name, on_aws],
+        "_Owners": [owner(image), vendor],
         "ImageId": cx.id(&IMAGE, &image.id),
         "Name": name,
         "Description": image.labels.hidden("description"),
@@ -321,12 +351,4 @@ fn of_unknown_tenant(error: Error) -> Error {
     }
     let why = format!("A UserId must be the name of a tenant, not its number: {}.", error.message);
     Error::new("InvalidAMIAttributeItemValue", why)
-}
-
-/// The id that SSM gives for Amazon Linux, which no cloud has. Public modules ask for it even when they are given an image.
-pub(crate) const AMAZON_LINUX: &str = "ami-00000000000000000";
-
-pub(super) fn to_launch(cx: &Call, id: &str) -> Result<String> {
-    let why = "This cloud has no Amazon Linux. Name another image, or run: trefoil parameter set SSM-PATH IMAGE-ID";
-    if id == AMAZON_LINUX { Err(Error::new(IMAGE.missing, why)) } else { cx.native(&IMAGE, id) }
 }

@@ -7,7 +7,7 @@ pub(crate) const ACTIONS: &[Action] = actions! {
     DescribeInstanceTypeOfferings => offerings, "Each zone offers each flavor.";
 };
 
-async fn flavors(cx: &Call) -> Result<Vec<proto::Flavor>> {
+pub(super) async fn flavors(cx: &Call) -> Result<Vec<proto::Flavor>> {
     Ok(cx.read::<proto::ListFlavorsReply>("ListFlavors", proto::ListRequest::default()).await?.flavors)
 }
 

@@ -15,7 +15,7 @@ pub(crate) use described::state;
 pub(crate) use run::order;
 
 pub(crate) const ACTIONS: &[Action] = actions! {
-    RunInstances => run, "One network interface. Metadata needs tokens unless `HttpTokens` is `optional`. Without `InstanceType`: the default flavor. `/dev/sda1` also means the root disk. Only stored: monitoring, `EbsOptimized`, CPU credits, device names and volume types. Refused: instance profiles, spot, tenancy, placement groups, hibernation, stop protection, IPv6, instance stores, encryption, and a root disk that outlives its instance.";
+    RunInstances => run, "One network interface. Metadata needs tokens unless `HttpTokens` is `optional`. Without `InstanceType`: the default flavor. `/dev/sda1` also means the root disk. Only stored: monitoring, `EbsOptimized`, CPU credits and volume types. Stop protection holds only against `StopInstances`. Refused: another `CoreCount` than the type has, instance profiles, spot, tenancy, hibernation, IPv6, instance stores, encryption, and a root disk that outlives its instance.";
     DescribeInstances => describe, "A terminated instance is shown for an hour. One that failed is `stopped`, with a `StateReason`.";
     DescribeInstanceStatus => describe_status, "`impaired` while its host is lost or it is interrupted. The guest itself is not probed.";
     StartInstances => start, "An automatic public address outlasts a stop. The instance is `pending` until an image or a root snapshot that is being made of it is copied.";
@@ -25,8 +25,8 @@ pub(crate) const ACTIONS: &[Action] = actions! {
     MonitorInstances => monitor, "Only stored.";
     UnmonitorInstances => unmonitor, "Only stored.";
     DescribeInstanceAttribute => describe_attribute, "`userData` needs a key that may make changes.";
-    ModifyInstanceAttribute => modify_attribute, "With new user data, cloud-init sets the guest up again at its next start. Refused: `SourceDestCheck=false`, stop protection, shutdown behaviour `terminate`, and SR-IOV.";
-    ModifyInstanceMetadataOptions => modify_metadata, "No IPv6 endpoint, and no tags in the metadata.";
+    ModifyInstanceAttribute => modify_attribute, "With new user data, cloud-init sets the guest up again at its next start. Refused: `SourceDestCheck=false` and SR-IOV.";
+    ModifyInstanceMetadataOptions => modify_metadata, "No IPv6 endpoint.";
     DescribeInstanceCreditSpecifications => describe_credits, "";
     ModifyInstanceCreditSpecification => modify_credits, "Only stored: no instance is throttled.";
     GetConsoleOutput => console_output, "Always the latest 64 KiB. It needs a key that may make changes.";
@@ -82,6 +82,25 @@ const FILTERS: &[(&str, &str)] = &[
     ("network-interface.availability-zone", "Placement.AvailabilityZone"),
     ("network-interface.group-id", "NetworkInterfaces.Groups.GroupId"),
     ("network-interface.group-name", "NetworkInterfaces.Groups.GroupName"),
+    ("network-interface.association.allocation-id", "NetworkInterfaces.Association._AllocationId"),
+    ("network-interface.association.association-id", "NetworkInterfaces.Association._AssociationId"),
+    ("network-interface.addresses.association.allocation-id", "NetworkInterfaces.Association._AllocationId"),
+    ("network-interface.addresses.association.association-id", "NetworkInterfaces.Association._AssociationId"),
+    ("network-interface.addresses.association.public-dns-name", "NetworkInterfaces.Association.PublicDnsName"),
+    ("network-interface.public-dns-name", "NetworkInterfaces.Association.PublicDnsName"),
+    ("network-interface.attachment.instance-owner-id", "NetworkInterfaces.OwnerId"),
+    ("network-interface.ipv6-address", "NetworkInterfaces.Ipv6Addresses.Ipv6Address"),
+    ("network-interface.tag-key", "NetworkInterfaces._Tags.Key"),
+    ("network-interface.tag-value", "NetworkInterfaces._Tags.Value"),
+    ("network-interface.deny-all-igw-traffic", "NetworkInterfaces._False"),
+    ("network-interface.ipv6-native", "NetworkInterfaces._False"),
+    ("network-interface.requester-managed", "NetworkInterfaces._False"),
+    ("network-interface.addresses.association.carrier-ip", NOTHING),
+    ("network-interface.addresses.association.customer-owned-ip", NOTHING),
+    ("network-interface.outpost-arn", NOTHING),
+    ("network-interface.requester-id", NOTHING),
+    ("requester-id", NOTHING),
+    ("metadata-options.http-protocol-ipv4", "MetadataOptions.HttpEndpoint"),
 ];
 
 /// Returns what programs need of a machine. Each controller that has this endpoint sends it.

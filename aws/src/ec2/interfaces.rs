@@ -20,8 +20,6 @@ const ATTACHMENT: Kind =
     Kind::part("eni-attach", "attachment", "InvalidAttachmentID.NotFound", "InvalidParameterValue");
 /// The key of a stored value.
 pub(crate) const DESCRIPTION: &str = "description";
-/// The last digit of an interface's id is its card's slot, and the others are its machine's number.
-const SLOTS: u64 = 10;
 
 const FILTERS: &[(&str, &str)] = &[
     ("group-id", "Groups.GroupId"),
@@ -68,9 +66,13 @@ pub(super) fn groups(cx: &Call, vm: &proto::Vm) -> Vec<Value> {
 pub(super) fn cards(cx: &Call, vm: &proto::Vm) -> Vec<Value> {
     let more = details(vm);
     let owner = if more.automatic_address { "amazon".into() } else { cx.account() };
+    let ids = || (cx.id(&ADDRESS, &more.floating_ip_id), addresses::association_id(cx, &more.floating_ip_id, &vm.id));
+    let (allocation, link) = (!more.automatic_address).then(ids).unzip();
     let card = |(nic, card): (&proto::Nic, &proto::VmCard)| {
-        let association = (card.slot == 0 && !vm.floating_ip.is_empty())
-            .then(|| json!({ "PublicIp": vm.floating_ip, "PublicDnsName": vm.floating_ip, "IpOwnerId": owner }));
+        let association = (card.slot == 0 && !vm.floating_ip.is_empty()).then(|| {
+            json!({ "PublicIp": vm.floating_ip, "PublicDnsName": vm.floating_ip, "IpOwnerId": owner,
+                "_AllocationId": allocation, "_AssociationId": link })
+        });
         let ip = Some(&nic.ip).filter(|ip| !ip.is_empty());
         let address = ip.map(|ip| {
             json!({ "PrivateIpAddress": ip, "PrivateDnsName": card.dns_name, "Primary": true, "Association": association })
@@ -97,6 +99,8 @@ pub(super) fn cards(cx: &Call, vm: &proto::Vm) -> Vec<Value> {
             "SourceDestCheck": true,
             "Attachment": attachment(cx, vm, nic, card.slot),
             "Operator": { "Managed": false },
+            "_Tags": tags::list(&vm.labels.part(&part(card.slot))),
+            "_False": false,
         })
     };
     vm.nics.iter().zip(&more.cards).map(card).collect()

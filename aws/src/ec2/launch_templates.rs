@@ -165,15 +165,8 @@ async fn create(cx: &Call) -> Answer {
     Ok(json!({ "LaunchTemplate": described(cx, &made) }))
 }
 
-/// Takes flags that choose among things of which Trefoil has none: managed resources, and aliases of images.
-fn take_idle_flags(cx: &Call) {
-    for name in ["IncludeManagedResources", "ResolveAlias"] {
-        cx.flag(name);
-    }
-}
-
 async fn describe(cx: &Call) -> Answer {
-    take_idle_flags(cx);
+    cx.flag("IncludeManagedResources");
     let list = cx.listing("LaunchTemplate", "LaunchTemplateId", &[])?;
     let list = list.among("LaunchTemplateIds", "LaunchTemplateId", LAUNCH_TEMPLATE.missing)?;
     let list = list.among("LaunchTemplateNames", "LaunchTemplateName", NAME_NOT_FOUND)?;
@@ -202,7 +195,7 @@ async fn delete(cx: &Call) -> Answer {
 }
 
 async fn create_version(cx: &Call) -> Answer {
-    take_idle_flags(cx);
+    let resolves = cx.flag("ResolveAlias") == Some(true);
     let named = Named::required(cx, cx).await?;
     let (mut tree, mut options) = (data::take(&cx.within("LaunchTemplateData")), None);
     if let Some(source) = cx.text("SourceVersion") {
@@ -210,14 +203,20 @@ async fn create_version(cx: &Call) -> Answer {
         tree = data::merged(data(cx, &source), tree);
         options = source.machine.and_then(|machine| machine.options);
     }
+    let mut machine = data::machine(cx, tree).await?;
+    if let Some(inherited) = options {
+        let anti_affinity_group =
+            machine.options.map_or(inherited.anti_affinity_group.clone(), |it| it.anti_affinity_group);
+        machine.options = Some(proto::MachineOptions { anti_affinity_group, ..inherited });
+    }
     let request = proto::LaunchTemplateRequest {
         tenant: cx.tenant(),
         name: named.native.clone(),
         description: cx.text("VersionDescription").unwrap_or_default(),
-        machine: Some(proto::MachineTemplate { options, ..data::machine(cx, tree).await? }),
+        machine: Some(machine),
     };
     let made = cx.change("AddTemplateVersion", request).await.map_err(|error| named.recoded(error))?;
-    Ok(json!({ "LaunchTemplateVersion": described_version(cx, &made) }))
+    Ok(json!({ "LaunchTemplateVersion": with_image(cx, &made, resolves) }))
 }
 
 fn take_versions(cx: &Call) -> Result<Vec<String>> {
@@ -233,7 +232,8 @@ fn take_versions(cx: &Call) -> Result<Vec<String>> {
 }
 
 async fn describe_versions(cx: &Call) -> Answer {
-    take_idle_flags(cx);
+    let resolves = cx.flag("ResolveAlias") == Some(true);
+    cx.flag("IncludeManagedResources");
     let aliases = [
         ("is-default-version", "DefaultVersion"),
         ("image-id", "LaunchTemplateData.ImageId"),
@@ -241,6 +241,13 @@ async fn describe_versions(cx: &Call) -> Answer {
         ("ebs-optimized", "LaunchTemplateData.EbsOptimized"),
         ("http-endpoint", "LaunchTemplateData.MetadataOptions.HttpEndpoint"),
         ("http-tokens", "LaunchTemplateData.MetadataOptions.HttpTokens"),
+        ("network-card-index", "LaunchTemplateData.NetworkInterfaces.NetworkCardIndex"),
+        ("http-protocol-ipv4", "LaunchTemplateData.MetadataOptions.HttpEndpoint"),
+        ("host-resource-group-arn", NOTHING),
+        ("iam-instance-profile", NOTHING),
+        ("kernel-id", NOTHING),
+        ("license-configuration-arn", NOTHING),
+        ("ram-disk-id", NOTHING),
     ];
     let (list, choices) = (cx.listing("LaunchTemplateVersion", "_Position", &aliases)?, take_versions(cx)?);
     let bound = |name: &str| cx.number(name, 0..=u64::MAX);
@@ -268,7 +275,16 @@ async fn describe_versions(cx: &Call) -> Answer {
         }
     }
     let rows = rows.iter().filter(|row| range.contains(&row.number));
-    list.page("LaunchTemplateVersions", rows.map(|row| described_version(cx, row)).collect())
+    list.page("LaunchTemplateVersions", rows.map(|row| with_image(cx, row, resolves)).collect())
+}
+
+/// Describes a version. `resolves` shows an alias as the image that it meant when the version was made.
+fn with_image(cx: &Call, row: &proto::TemplateVersion, resolves: bool) -> Value {
+    let mut shown = described_version(cx, row);
+    if let Some(machine) = row.machine.as_ref().filter(|it| resolves && !it.image.is_empty()) {
+        shown["LaunchTemplateData"]["ImageId"] = cx.id(&IMAGE, &machine.image).into();
+    }
+    shown
 }
 
 async fn delete_versions(cx: &Call) -> Answer {

@@ -15,8 +15,9 @@ pub(crate) const ACTIONS: &[Action] = actions! {
     CreateVolume => create, "The types `gp2`, `gp3` and `standard` are only stored, with their default rates. Encryption, provisioned \
         IOPS and multi-attach are refused.";
     DescribeVolumes => describe, "";
+    DescribeVolumeStatus => describe_status, "`impaired` while its health is `down`. It has no events.";
     DeleteVolume => delete, "A deleted volume holds its quota until its last snapshot is deleted.";
-    AttachVolume => attach, "`Device` is only stored. Linux has the volume as `/dev/disk/by-id/virtio-` and its id without the dash.";
+    AttachVolume => attach, "With cloud-init and systemd, `Device` is a link in the guest. Any Linux has the volume as `/dev/disk/by-id/virtio-` and its id without the dash.";
     DetachVolume => detach, "A root volume is not detached. `Force` does not wait for a lost host, but does for a running guest.";
     ModifyVolume => modify, "A root disk in the pool `local` grows only while its instance is stopped.";
     DescribeVolumesModifications => describe_modifications, "";
@@ -166,6 +167,24 @@ async fn listed(cx: &Call, wanted: &[String]) -> Result<Vec<Disk>> {
     }
     disks.extend(vms.iter().filter_map(|vm| Disk::of_root(cx, vm)));
     Ok(disks)
+}
+
+async fn describe_status(cx: &Call) -> Answer {
+    let aliases = [
+        ("volume-status.details-name", "VolumeStatus.Details.Name"),
+        ("volume-status.details-status", "VolumeStatus.Details.Status"),
+    ];
+    let list = cx.listing("VolumeStatusItem", "VolumeId", &aliases)?.among("VolumeIds", "VolumeId", VOLUME.missing)?;
+    cx.flag("IncludeManagedResources");
+    let status = |disk: &Disk| {
+        let (shown, is_down) = (disk.described(cx), disk.row.health.as_ref().is_some_and(|it| it.state == "down"));
+        let (status, check) = if is_down { ("impaired", "failed") } else { ("ok", "passed") };
+        json!({
+            "VolumeId": shown["VolumeId"], "AvailabilityZone": shown["AvailabilityZone"], "Actions": [], "Events": [],
+            "VolumeStatus": { "Status": status, "Details": [{ "Name": "io-enabled", "Status": check }] },
+        })
+    };
+    list.page("VolumeStatuses", listed(cx, list.wanted("VolumeIds")).await?.iter().map(status).collect())
 }
 
 async fn describe(cx: &Call) -> Answer {

@@ -94,8 +94,11 @@ async fn create_default(cx: &Call) -> Answer {
 }
 
 async fn describe(cx: &Call) -> Answer {
-    let aliases =
-        [("cidr", "CidrBlock"), ("cidr-block-association.state", "CidrBlockAssociationSet.CidrBlockState.State")];
+    let aliases = [
+        ("cidr", "CidrBlock"),
+        ("ipv6-cidr-block-association.state", "Ipv6CidrBlockAssociationSet.Ipv6CidrBlockState.State"),
+        ("cidr-block-association.state", "CidrBlockAssociationSet.CidrBlockState.State"),
+    ];
     let list = cx.listing("Vpc", "VpcId", &aliases)?.among("VpcIds", "VpcId", VPC.missing)?;
     list.page("Vpcs", all(cx).await?.iter().map(|row| described(cx, row)).collect())
 }

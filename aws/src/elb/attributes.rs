@@ -115,7 +115,7 @@ pub(super) async fn modify_balancer(cx: &Call) -> Answer {
     let name = balancers::take(cx).await?.id;
     let protected = values.remove(PROTECTION).map(|value| value == "true");
     let labels = stored(&name, "", values);
-    let request = proto::ConfigureBalancerRequest { tenant: cx.tenant(), name, protected, security_groups: Vec::new() };
+    let request = proto::ConfigureBalancerRequest { tenant: cx.tenant(), name, protected, ..Default::default() };
     Ok(balancer_answer(&cx.change_with("ConfigureBalancer", request, &without("security_groups", &labels)).await?))
 }
 

@@ -161,9 +161,27 @@ pub(super) async fn set_security_groups(cx: &Call) -> Answer {
     if security_groups.is_empty() {
         return Err(misconfigured("SecurityGroups must name a group: without any, everybody could call."));
     }
-    let request = proto::ConfigureBalancerRequest { tenant: cx.tenant(), name, security_groups, protected: None };
+    let request = proto::ConfigureBalancerRequest { tenant: cx.tenant(), name, security_groups, ..Default::default() };
     let row: proto::Balancer = cx.change("ConfigureBalancer", request).await.map_err(refusal)?;
     Ok(json!({ "SecurityGroupIds": groups(cx, &row), "EnforceSecurityGroupInboundRulesOnPrivateLinkTraffic": "on" }))
+}
+
+pub(super) async fn set_subnets(cx: &Call) -> Answer {
+    let (row, all) = (take(cx).await?, subnets::all(cx).await?);
+    cx.only("IpAddressType", "ipv4")?;
+    cx.only("EnablePrefixForIpv6SourceNat", "off")?;
+    let (ids, address) = take_subnets(cx, true)?;
+    if !address.is_empty() && address != row.floating_ip_id {
+        return Err(misconfigured("The address of a load balancer cannot be changed."));
+    }
+    let native = |id: &String| cx.native(&SUBNET, id).map_err(|error| Error::new("SubnetNotFound", error.message));
+    let subnets = ids.iter().map(native).collect::<Result<_>>()?;
+    let request = proto::ConfigureBalancerRequest { tenant: cx.tenant(), name: row.id, subnets, ..Default::default() };
+    let row = cx
+        .change_with("ConfigureBalancer", request, &without("security_groups", &Default::default()))
+        .await
+        .map_err(refusal)?;
+    Ok(json!({ "AvailabilityZones": described(cx, &row, &all)["AvailabilityZones"], "IpAddressType": "ipv4" }))
 }
 
 pub(super) async fn describe_capacity(cx: &Call) -> Answer {

@@ -142,14 +142,22 @@ fn take_check(cx: &Call, old: &str) -> Result<proto::TargetGroupRequest> {
     })
 }
 
+/// The key of the flag of a group whose targets are named by their addresses.
+const BY_ADDRESS: &str = "by-address";
+
+pub(super) fn is_by_address(row: &proto::TargetGroup) -> bool {
+    row.labels.hidden(BY_ADDRESS).is_some()
+}
+
 pub(super) async fn create(cx: &Call) -> Answer {
     let name = take_name(cx)?;
-    cx.only("TargetType", "instance")?;
+    let by_address = cx.choice("TargetType", "instance|ip")?.is_some_and(|it| it == "ip");
     cx.only("IpAddressType", "ipv4")?;
     cx.only("QuicCidEncryptionEnabled", "false")?;
     cx.choice("Protocol", "TCP")?.ok_or_else(|| Error::missing("Protocol"))?;
     let port = take_port(cx, "Port")?.ok_or_else(|| Error::missing("Port"))?;
     let labels = tags::take(cx)?.into_iter().fold(Edits::default(), |edits, it| edits.label(it.key, it.value));
+    let labels = if by_address { labels.hidden(BY_ADDRESS, "true") } else { labels };
     let given = take_check(cx, "tcp")?;
     let check = given.check.unwrap_or_else(|| "tcp".into());
     let request = proto::TargetGroupRequest {
@@ -168,7 +176,7 @@ pub(super) async fn create(cx: &Call) -> Answer {
     };
     // AWS answers a second creation with the same settings like the first.
     let row = match all(cx).await?.into_iter().find(|row| row.labels.name_or(&row.name) == name) {
-        Some(row) if is_as_asked(&row, &request) => row,
+        Some(row) if is_as_asked(&row, &request) && is_by_address(&row) == by_address => row,
         Some(_) => {
             let why = format!("A target group named '{name}' exists, with other settings.");
             return Err(Error::new("DuplicateTargetGroupName", why));
@@ -251,7 +259,7 @@ fn described(cx: &Call, row: &proto::TargetGroup) -> Value {
         "HealthyThresholdCount": row.rise,
         "UnhealthyThresholdCount": row.fall,
         "LoadBalancerArns": Vec::from_iter(balancer),
-        "TargetType": "instance",
+        "TargetType": if is_by_address(row) { "ip" } else { "instance" },
         "IpAddressType": "ipv4",
     })
 }

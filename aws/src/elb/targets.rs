@@ -1,17 +1,29 @@
 //! The targets of a group, and their health.
 
+use std::net::Ipv4Addr;
+
 use super::{groups, take_port};
-use crate::prelude::*;
+use crate::{ec2::instances, prelude::*};
 
 /// The native id of an instance, and its port.
 type Target = (String, u32);
 
-fn take(cx: &Call, group: &proto::TargetGroup) -> Result<Vec<Target>> {
+/// An address that no instance has stays as it is, and so is not registered.
+async fn take(cx: &Call, group: &proto::TargetGroup) -> Result<Vec<Target>> {
+    let by_address = groups::is_by_address(group);
+    let all = if by_address && cx.has("Targets") { instances::all(cx).await? } else { Vec::new() };
     let target = |params: &Params| {
-        let id = cx
-            .native(&INSTANCE, &params.required("Id")?)
-            .map_err(|error| Error::new("InvalidTarget", error.message))?;
-        Ok((id, take_port(params, "Port")?.unwrap_or(group.port)))
+        let given = params.required("Id")?;
+        let has_it = |vm: &&proto::Vm| vm.nics.iter().any(|nic| nic.ip == given && nic.network == group.network);
+        let id = match by_address {
+            true if given.parse::<Ipv4Addr>().is_err() => Err(Error::invalid("Id", &given, "an IPv4 address")),
+            true => Ok(all.iter().find(has_it).map_or(&given, |vm| &vm.id).clone()),
+            false => cx.native(&INSTANCE, &given),
+        };
+        Ok((
+            id.map_err(|error| Error::new("InvalidTarget", error.message))?,
+            take_port(params, "Port")?.unwrap_or(group.port),
+        ))
     };
     cx.each("Targets").iter().map(target).collect()
 }
@@ -47,16 +59,19 @@ async fn change(cx: &Call, group: &proto::TargetGroup, targets: Vec<Target>, cal
 
 pub(super) async fn register(cx: &Call) -> Answer {
     let group = groups::take(cx).await?;
-    let targets = take(cx, &group)?;
+    let targets = take(cx, &group).await?;
     if targets.is_empty() {
         return Err(Error::missing("Targets"));
+    }
+    if let Some((address, _)) = targets.iter().find(|it| it.0.parse::<Ipv4Addr>().is_ok()) {
+        return Err(Error::new("InvalidTarget", format!("No instance in the group's VPC has the address {address}.")));
     }
     change(cx, &group, targets, ["AddTargets", "JoinBalancer"]).await
 }
 
 pub(super) async fn deregister(cx: &Call) -> Answer {
     let group = groups::take(cx).await?;
-    let mut targets = take(cx, &group)?;
+    let mut targets = take(cx, &group).await?;
     // AWS takes a target that is not registered without complaint.
     targets.retain(|target| registered(&group, target).is_some());
     if targets.is_empty() {
@@ -67,19 +82,24 @@ pub(super) async fn deregister(cx: &Call) -> Answer {
 
 pub(super) async fn describe_health(cx: &Call) -> Answer {
     let group = groups::take(cx).await?;
-    let mut targets = take(cx, &group)?;
+    let as_given = |params: &Params| params.text("Id").inspect(|id| params.put("Id", &id.as_str().into()));
+    let mut ids: Vec<String> = cx.each("Targets").iter().filter_map(as_given).collect();
+    let mut targets = take(cx, &group).await?;
     if targets.is_empty() {
-        targets = group.targets.iter().map(|it| (it.vm_id.clone(), it.port)).collect();
+        let id = |it: &proto::GroupTarget| {
+            if groups::is_by_address(&group) { it.address.clone() } else { cx.id(&INSTANCE, &it.vm_id) }
+        };
+        (targets, ids) = group.targets.iter().map(|it| ((it.vm_id.clone(), it.port), id(it))).unzip();
     }
-    let described = |target: &Target| {
+    let described = |(target, id): (&Target, String)| {
         let check_port = if group.check_port == 0 { target.1 } else { group.check_port };
         json!({
-            "Target": { "Id": cx.id(&INSTANCE, &target.0), "Port": target.1 },
+            "Target": { "Id": id, "Port": target.1 },
             "HealthCheckPort": check_port.to_string(),
             "TargetHealth": health(registered(&group, target)),
         })
     };
-    Ok(json!({ "TargetHealthDescriptions": targets.iter().map(described).collect::<Vec<_>>() }))
+    Ok(json!({ "TargetHealthDescriptions": targets.iter().zip(ids).map(described).collect::<Vec<_>>() }))
 }
 
 fn health(target: Option<&proto::GroupTarget>) -> Value {

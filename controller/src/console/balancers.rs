@@ -12,9 +12,9 @@ use super::{
     Page, Visit, backups,
     choices::{self, Choices, or_else},
     form::{self, Form},
-    graphs, target_groups,
+    graphs, links, target_groups,
     visit::ROWS,
-    widget::{facts, health, owner, pager, remedy, status, status_with, table},
+    widget::{health, linked_facts, owner, pager, remedy, status, status_with, table},
 };
 
 const PORTS_HINT: &str = "By commas; 80:8080 where the servers listen on another port.";
@@ -67,7 +67,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
     let it = format!("tenant={}&name={}", lb.tenant, lb.id);
     let rows = html! { @for server in &lb.servers {
         tr {
-            td { (server.vm) small { (server.address) } }
+            td { (links::named(visit, "vm", &lb.tenant, &server.vm)) small { (server.address) } }
             td { (status(&server.state)) small { (server.reason) } }
             td.number { (server.weight) }
             td.number { (server.connections) }
@@ -85,9 +85,9 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
             (status_with(&lb.status, lb.health.as_ref()))
             @if lb.health.as_ref().is_none_or(|health| health.reason != lb.reason) { " " (lb.reason) }
         }
-        (remedy(lb.health.as_ref()))
+        (remedy(visit, lb.health.as_ref()))
         @for warning in &rule.warnings { p.notice { (warning) } }
-        (facts(&[
+        (linked_facts(&[
             ("Address", format!("{} in {}", lb.address, lb.network)),
             ("Floating IP", lb.floating_ip.clone()),
             ("Ports", lb.ports.join(", ")),
@@ -105,7 +105,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
             ("Directors", lb.directors.iter().map(|it| &*it.vm).collect::<Vec<_>>().join(", ")),
             ("Protected", if lb.protected { "yes" } else { "" }.into()),
             ("Labels", lb.labels.text()),
-        ]))
+        ], |name, value| links::fact(visit, &lb.tenant, name, value)))
         @if lb.front.is_some() {
             (target_groups::listeners(visit, &lb, &it).await?)
         } @else {

@@ -11,7 +11,7 @@ use api::{
 use maud::{Markup, html};
 
 use super::{
-    Page, Visit,
+    Page, Visit, links,
     widget::{owner, table},
 };
 
@@ -62,7 +62,7 @@ fn ranking(visit: &Visit, top: &proto::ListTopVmsReply) -> Markup {
     let rows = html! { @for vm in &top.vms { tr {
         td { a href={ (visit.link(&format!("/vms/{}", vm.id))) "#use" } { (vm.name) } (owner(visit, &vm.tenant)) }
         @for figure in vm.figures() { td.number { (figure) } }
-        td { (vm.node) }
+        td { (links::named(visit, "node", "", &vm.node)) }
         td { @for found in &vm.bottlenecks { span.status.busy title=(found.what) { (found.kind) } " " } }
     } } };
     table("measured machines", &[&["Machine"], &TITLES[..], &["Node", "Bottleneck"]].concat(), rows)
@@ -124,9 +124,9 @@ fn totals(hosts: &[Node], leader: Option<&str>, link: impl Fn(&str) -> String) -
     };
     let machines: u64 = there().map(|node| node.vms).sum();
     html! {
-        h2 { "Capacity of the hosts" }
+        h2 { "Capacity of the nodes" }
         dl.cards {
-            div { dt { "Hosts" } dd {
+            div { dt { "Nodes" } dd {
                 a href=(link("/nodes")) { (there().count()) @if there().count() < hosts.len() { " of " (hosts.len()) } }
                 span.faint { "with " (machines) @if machines == 1 { " machine" } @else { " machines" } }
             } }
@@ -150,8 +150,8 @@ fn busiest(hosts: &[Node], link: impl Fn(&str) -> String) -> Markup {
         td.number { a href=(link(&format!("/top?node={}", node.id))) aria-label={ (node.vms) " on " (node.name) } { (node.vms) } }
     } } };
     html! { @if up.len() > 1 {
-        h2 { "Busiest hosts" }
-        (table("busiest hosts", &["Host", ">CPU", ">Memory", ">Disk", ">Machines"], rows))
+        h2 { "Busiest nodes" }
+        (table("busiest nodes", &["Node", ">CPU", ">Memory", ">Disk", ">Machines"], rows))
     } }
 }
 

@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use super::{
     Page, Visit,
     form::{self, Form},
+    links,
     widget::{monthly, table},
 };
 
@@ -24,7 +25,7 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
     let fields =
         html! { (form.text("name", "Name", "", "")) (form.text("weight_milli", WEIGHT, "", "Empty: free of charge.")) };
     let body = html! {
-        p { "GPUs, disks and cards of the hosts. A machine asks for them by class, with its hardware." }
+        p { "GPUs, disks and cards of the nodes. A machine asks for them by class, with its hardware." }
         @if visit.is_operator() { (form.folded("New device class", fields, "Create device class", "CreateDeviceClass")) }
         (table("device classes", &["Name", ">A unit for a month", "Quota"], rows))
     };
@@ -35,7 +36,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
     let class: proto::DeviceClass = visit.read("GetDeviceClass", visit.named(name)).await?;
     let action = |call: &str| format!("{call}?name={}", class.name);
     let rows = html! { @for unit in &class.units {
-        tr { td { (unit.node) } td { (unit.addresses.join(" ")) } td { (unit.vm) } td { (unit.fault) } }
+        tr { td { (links::named(visit, "node", "", &unit.node)) } td { (unit.addresses.join(" ")) } td { (unit.vm) } td { (unit.fault) } }
     } };
     let [add, remove, quota, weight] = ["add", "remove", "quota", "weight"].map(|id| Form::new(visit, id));
     let unit = |form: &Form| {

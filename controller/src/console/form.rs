@@ -67,7 +67,7 @@ impl<'a> Form<'a> {
     /// Renders the form collapsed under `title`, with one button.
     pub fn folded(&self, title: impl Render, fields: Markup, label: &str, action: &str) -> Markup {
         html! {
-            details.fold id={ (self.id) "-fold" } open[self.was_refused()] {
+            details.fold id={ (self.id) "-fold" } open[self.was_refused() || self.visit.asked("open") == self.id] {
                 summary { (title) }
                 (self.around(html! { (fields) button.primary name="_do" value=(action) { (label) } }))
             }

@@ -1,5 +1,6 @@
 //! The frame around every page: navigation, tenant, search, and the result of the last form.
 
+use api::groups::{CLOUD, GROUPS, Group};
 use hyper::{Response, StatusCode};
 use maud::{DOCTYPE, Markup, html};
 
@@ -9,48 +10,10 @@ use super::{
 };
 use crate::http::{self, Body};
 
-pub(super) const OF_TENANTS: &[(&str, &str)] = &[
-    ("", "Overview"),
-    ("vms", "Machines"),
-    ("volumes", "Volumes"),
-    ("images", "Images"),
-    ("backups", "Backups"),
-    ("networks", "Networks"),
-    ("subnets", "Subnets"),
-    ("security-groups", "Security groups"),
-    ("floating-ips", "Floating IPs"),
-    ("load-balancers", "Load balancers"),
-    ("target-groups", "Target groups"),
-    ("scaling-groups", "Scaling groups"),
-    ("launch-templates", "Launch templates"),
-    ("tasks", "Tasks"),
-    ("activity", "Activity"),
-    ("notifications", "Notifications"),
-    ("bill", "Bill"),
-    ("prices", "Flavors and prices"),
-    ("device-classes", "Device classes"),
-    ("ssh-keys", "SSH keys"),
-    ("access-keys", "Access keys"),
-    ("key-pairs", "Key pairs"),
-    ("labels", "Labels"),
-    ("access", "Access"),
-    ("parameters", "Parameters"),
-    ("api", "API"),
-];
-pub(super) const OF_OPERATORS: [(&str, &str); 9] = [
-    ("nodes", "Nodes"),
-    ("node-runs", "Updates and drills"),
-    ("storage-pools", "Storage pools"),
-    ("offsite", "Off-site store"),
-    ("tenants", "Tenants"),
-    ("recovery", "Recovery"),
-    ("quarantine", "Quarantine"),
-    ("quorum", "Quorum"),
-    ("settings", "Settings"),
-];
-
 pub(super) struct Page {
     title: String,
+    /// What stands beside the title.
+    beside: Markup,
     body: Markup,
     /// Resource kinds and ids whose changes refresh the page at once. Other changes show within five seconds.
     watched: String,
@@ -62,7 +25,18 @@ pub(super) struct Page {
 
 impl Page {
     pub fn new(title: &str, body: Markup) -> Self {
-        Self { title: title.into(), body, watched: String::new(), command: String::new(), is_still: false }
+        Self {
+            title: title.into(),
+            beside: html! {},
+            body,
+            watched: String::new(),
+            command: String::new(),
+            is_still: false,
+        }
+    }
+
+    pub fn beside(self, beside: Markup) -> Self {
+        Self { beside, ..self }
     }
 
     pub fn still(self) -> Self {
@@ -101,13 +75,18 @@ pub(super) fn document(title: &str, body: &Markup) -> Markup {
     }
 }
 
+/// Iterates over the groups that have pages for this user.
+pub(super) fn groups(visit: &Visit) -> impl Iterator<Item = &'static Group> + use<> {
+    let sees_all = visit.sees_all();
+    GROUPS.iter().filter(move |group| !group.entries.is_empty() && (sees_all || group.heading != CLOUD))
+}
+
 pub(super) fn around(visit: &Visit, page: &Page) -> Markup {
     let section = visit.path.split('/').nth(1).unwrap_or_default();
-    let links = |places: &[(&str, &str)]| {
+    let tabs = groups(visit).flat_map(|group| group.entries).find(|entry| entry.iter().any(|page| page.0 == section));
+    let link = |(place, name): &(&str, &str), is_here: bool| {
         html! {
-            ul { @for (place, name) in places {
-                li { a href=(visit.link(&format!("/{place}"))) aria-current=[(*place == section).then_some("page")] { (name) } }
-            } }
+            a href=(visit.link(&format!("/{place}"))) aria-current=[is_here.then_some("page")] { (name) }
         }
     };
     let body = html! {
@@ -117,15 +96,20 @@ pub(super) fn around(visit: &Visit, page: &Page) -> Markup {
             div #menu popover {
                 nav.sections aria-label="Sections" {
                     p.brand { img src="/assets/icon.svg" alt=""; "Trefoil" }
-                    (links(OF_TENANTS))
-                    @if visit.sees_all() { (links(&OF_OPERATORS)) }
+                    @for (at, group) in groups(visit).enumerate() {
+                        @if at > 0 { p.group aria-hidden="true" { (group.heading) } }
+                        ul aria-label=(group.heading) { @for entry in group.entries { li { (link(&entry[0], tabs == Some(entry))) } } }
+                    }
                 }
                 (account(visit, section))
             }
             main #main {
                 (outcome(visit))
                 div #page data-watched=(page.watched) data-still[page.is_still] {
-                    h1 { (page.title) }
+                    @if let Some(tabs) = tabs.filter(|it| it.len() > 1 && visit.path[1..] == *section && visit.asked("of").is_empty()) {
+                        nav.tabs aria-label="Related pages" { @for tab in *tabs { (link(tab, tab.0 == section)) } }
+                    }
+                    .row.title { h1 { (page.title) } (page.beside) }
                     (page.body)
                     @if !page.command.is_empty() {
                         p.command { "Times are UTC. On the command line: " code { "trefoil " (page.command) } }
@@ -145,10 +129,13 @@ fn top(visit: &Visit) -> Markup {
         header {
             a.skip href="#main" { "Skip to the content" }
             button.menu popovertarget="menu" { "Menu" }
-            form role="search" action="/vms" {
-                input #search type="search" name="text" value=(visit.asked("text")) aria-label="Find a machine"
-                    placeholder="Find a machine by name or address";
+            form role="search" action="/search" {
+                input #search type="search" name="text" value=(visit.asked("text")) aria-label="Search"
+                    placeholder="Name, address or page";
                 input type="hidden" name="tenant" value=(visit.asked("tenant"));
+            }
+            @for (id, place, name) in [("alerts", "/", "Alerts"), ("running", "/tasks", "Tasks")] {
+                span.counted { a href=(visit.link(place)) { (name) } " " span.count id=(id) {} }
             }
             span #live .status.rest role="status" { "not live" }
         }
@@ -156,7 +143,7 @@ fn top(visit: &Visit) -> Markup {
 }
 
 fn account(visit: &Visit, section: &str) -> Markup {
-    let is_known = OF_TENANTS.iter().chain(&OF_OPERATORS).any(|(place, _)| *place == section);
+    let is_known = groups(visit).flat_map(|group| group.entries.concat()).any(|page| page.0 == section);
     html! {
         aside.row aria-label="Account" {
             @if visit.tenants.len() > 1 {

@@ -7,7 +7,7 @@ use api::{
 };
 use maud::{Markup, html};
 
-use super::{Visit, widget::sentence};
+use super::{Visit, links, widget::sentence};
 
 mod axes;
 mod plot;
@@ -26,10 +26,13 @@ const GRAPHS: [(&str, &[&str]); 8] = [
 /// A load balancer's graphs, by their places in [`GRAPHS`]. Its directors' disks do no work.
 const OF_BALANCER: [usize; 4] = [6, 5, 0, 1];
 
-pub(super) async fn of_vm(visit: &Visit<'_>, vm: &proto::Vm) -> Markup {
+/// Returns the section with CPU and memory, and the other graphs.
+pub(super) async fn of_vm(visit: &Visit<'_>, vm: &proto::Vm) -> (Markup, Markup) {
     let asked =
         proto::VmStatsRequest { vm: vm.id.clone(), period: period(visit).into(), stale: true, ..Default::default() };
-    section(visit, visit.read("GetVmStats", asked).await, &GRAPHS)
+    let stats: Result<Stats, _> = visit.read("GetVmStats", asked).await;
+    let others = html! { @if let Ok(stats) = &stats { .graphs { @for (title, metrics) in &GRAPHS[2..] { (plot::figure(stats, title, metrics)) } } } };
+    (section(visit, stats, &GRAPHS[..2]), others)
 }
 
 pub(super) async fn of_node(visit: &Visit<'_>, node: &proto::Node) -> Markup {
@@ -49,13 +52,12 @@ fn period(visit: &Visit) -> &'static str {
 
 fn section(visit: &Visit, stats: Result<Stats, ApiError>, graphs: &[(&str, &[&str])]) -> Markup {
     html! {
-        h2 #use { "Use" }
-        @if let Ok(stats) = &stats { (verdict(stats)) }
-        p.row { @for word in PERIODS {
+        .row.use { h2 #use { "Use" } @for word in PERIODS {
             a.tab href={ (visit.here_with("period", word)) "#use" } aria-current=[(word == period(visit)).then_some("true")] {
                 (word[..1].to_uppercase()) (word[1..])
             }
         } }
+        @if let Ok(stats) = &stats { (verdict(visit, stats)) }
         @match &stats {
             Err(error) => p.none { (sentence(&error.message)) },
             Ok(stats) if stats.series.is_empty() => p.none { "Nothing was measured in the last " (stats.period) "." },
@@ -64,14 +66,14 @@ fn section(visit: &Visit, stats: Result<Stats, ApiError>, graphs: &[(&str, &[&st
     }
 }
 
-fn verdict(stats: &Stats) -> Markup {
+fn verdict(visit: &Visit, stats: &Stats) -> Markup {
     html! {
         @if !stats.silence.is_empty() {
             p.faint { "No present figures: " (stats.silence) "." }
         } @else if stats.bottlenecks.is_empty() {
             p.faint { "No bottleneck: nothing holds it back now." }
         }
-        @for found in &stats.bottlenecks { .notice { p { strong { "Bottleneck: " } (found.what) "." } p { (found.remedy) } } }
+        @for found in &stats.bottlenecks { .notice { p { strong { "Bottleneck: " } (found.what) "." } p { (links::advice(visit, &visit.path, &found.remedy)) } } }
     }
 }
 

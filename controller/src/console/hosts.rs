@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use super::{
     Page, Visit,
     form::{self, Form},
-    graphs, pools,
+    graphs, links, pools,
     visit::ROWS,
     widget::{count, facts, pager, remedy, share, status, status_with, table},
 };
@@ -55,10 +55,10 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
 fn invitation(visit: &Visit) -> Markup {
     let form = Form::new(visit, "invite");
     let fields = html! {
-        p.question { "You get a command to run as root on each new host, after its packages are installed. It has your rights: keep it secret." }
+        p.question { "You get a command to run as root on each new node, after its packages are installed. It has your rights: keep it secret." }
         (form.choice("valid_millis", "The command works for", "", [("1h", "An hour"), ("1d", "A day"), ("7d", "A week")]))
     };
-    form.folded("Add a host", fields, "Make the command", "CreateInvitation")
+    form.folded("Add a node", fields, "Make the command", "CreateInvitation")
 }
 
 fn draining(visit: &Visit, node: &proto::Node) -> Markup {
@@ -128,8 +128,8 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
         |used, of| if is_up { format!("{} of {} in use", size_text(used), size_text(of)) } else { size_text(of) };
     let body = html! {
         p { (state(&node)) }
-        @if node.problems.is_empty() { (remedy(node.health.as_ref())) }
-        @for problem in &node.problems { p.notice { (problem.what) " " small { (problem.remedy) } } }
+        @if node.problems.is_empty() { (remedy(visit, node.health.as_ref())) }
+        @for problem in &node.problems { p.notice { (problem.what) " " small { (links::advice(visit, &visit.path, &problem.remedy)) } } }
         @if visit.is_operator() {
             .row {
                 @if node.cordoned { (button("Uncordon", UNCORDON)) } @else { (button("Cordon", "CordonNode?cordoned=true")) }
@@ -174,7 +174,7 @@ fn changes(visit: &Visit, node: &proto::Node) -> Markup {
     let [reboot, removal] = ["reboot", "remove"].map(|id| Form::new(visit, id));
     let (it, name) = (format!("name={}", node.id), &node.name);
     let of_labels = labels.text("labels", "Labels", &node.labels.join(", "), "By commas. A machine may ask for one.");
-    let ways = [("true", "It reaches the outside"), ("false", "None: its machines go out by gateways on other hosts")];
+    let ways = [("true", "It reaches the outside"), ("false", "None: its machines go out by gateways on other nodes")];
     let of_uplink = uplink.choice("uplink", "Uplink", &(!node.no_uplink).to_string(), ways);
     let of_reboot = html! {
         p.question { "Its machines are shut down, and start again after it. Drain it first to keep them running." }

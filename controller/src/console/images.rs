@@ -158,12 +158,12 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
     if image.status != "ready" {
         let delete =
             form::delete(visit, &image.id, &image.name, &format!("DeleteImage?name={}&_then=/images", image.id));
-        let body = html! { p { (health(&image.health)) } (remedy(image.health.as_ref())) (delete) };
+        let body = html! { p { (health(&image.health)) } (remedy(visit, image.health.as_ref())) (delete) };
         return Ok(Page::new(&image.name, body).watching(&image.id).command(&format!("image show {}", image.name)));
     }
     let body = html! {
         p { (health(&image.health)) }
-        (remedy(image.health.as_ref()))
+        (remedy(visit, image.health.as_ref()))
         p.row {
             @if visit.may_change() {
                 (new_machine(visit, &image))
@@ -191,8 +191,8 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
 
 fn changes(visit: &Visit, image: &proto::Image, needs: &proto::ImageNeeds) -> Markup {
     let it = format!("name={}&tenant={}", image.id, image.tenant);
-    let (set, [share, retire]) =
-        (Form::filled(visit, "set", &image.revision), ["share", "retire"].map(|id| Form::new(visit, id)));
+    let (set, [share, copy, retire]) =
+        (Form::filled(visit, "set", &image.revision), ["share", "copy", "retire"].map(|id| Form::new(visit, id)));
     let retiring = "This deletes the image for good, also if machines are made from it. They keep running.";
     let of_set = html! {
         (set.choice("hardware", "Kind of hardware", &needs.hardware, HARDWARE))
@@ -215,6 +215,7 @@ fn changes(visit: &Visit, image: &proto::Image, needs: &proto::ImageNeeds) -> Ma
                 (button("Use for new load balancers", format!("SetBalancerImage?{it}&_then=/load-balancers")))
             }
         }
+        (copy.folded("Copy", copy.text("name", "Name of the copy", "", ""), "Copy image", &format!("CopyImage?image={}&tenant={}&_then=/images", image.id, image.tenant)))
         (share.folded("Share", tenants, "Share image", &format!("ShareImage?{it}")))
         (set.folded("Change what new machines get", of_set, "Save", &format!("SetImage?{it}&_clear=login")))
         (retire.asking("Retire", retiring, "Retire image", &format!("RetireImage?{it}&_then=/images")))

@@ -122,11 +122,7 @@ fn link(visit: &Visit, folder: &str, target: &str, label: Markup) -> Markup {
 mod tests {
     use std::sync::Arc;
 
-    use crate::{
-        console::frame::{OF_OPERATORS, OF_TENANTS},
-        fixture::Fixture,
-        http::tests::raw,
-    };
+    use crate::{fixture::Fixture, http::tests::raw};
 
     fn links(page: &str) -> Vec<String> {
         let rests = page.split("href=\"/manual/").skip(1);
@@ -138,7 +134,7 @@ mod tests {
         let cloud = Fixture::new().await;
         let api = Arc::new(cloud.api());
         let token = format!("authorization: Bearer {}", cloud.token);
-        for (section, name) in OF_TENANTS.iter().chain(&OF_OPERATORS) {
+        for (section, name) in api::groups::GROUPS.iter().flat_map(|it| it.entries.concat()) {
             let found = links(&raw(&api, &format!("GET /{section}"), &token, "").await);
             assert_eq!(found.len(), 1, "{name} has one link to the manual");
             let page = raw(&api, &found[0], &token, "").await;

@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use super::{
     Page, Visit, choices,
     form::{self, Form},
+    links,
     visit::ROWS,
     widget::{count, health, or, owner, pager, sentence, share, table},
 };
@@ -53,7 +54,7 @@ pub(super) async fn networks(visit: &Visit<'_>) -> Result<Page, ApiError> {
 /// Draws the form for a network that is the hosts' own.
 fn bridged(visit: &Visit) -> Markup {
     let form = Form::new(visit, "bridged");
-    let kinds = [("false", "A bridge that the hosts have"), ("true", "An interface that the hosts do not use")];
+    let kinds = [("false", "A bridge that the nodes have"), ("true", "An interface that the nodes do not use")];
     let fields = html! {
         (form.tenant())
         (form.text("name", "Network name", "", ""))
@@ -76,9 +77,9 @@ fn bridged(visit: &Visit) -> Markup {
 fn outbound(visit: &Visit, gateways: &[proto::Gateway], networks: &[proto::Network]) -> Markup {
     let rows = html! { @for row in gateways.iter().take(ROWS) {
         tr {
-            td { (row.network) (owner(visit, &row.tenant)) }
-            td { (or(&row.address, if row.nat_gateways > 0 { "those of its NAT gateways" } else { "its host's" })) }
-            td { (row.node) }
+            td { (links::named(visit, "network", &row.tenant, &row.network)) (owner(visit, &row.tenant)) }
+            td { (or(&row.address, if row.nat_gateways > 0 { "those of its NAT gateways" } else { "its node's" })) }
+            td { (links::named(visit, "node", "", &row.node)) }
             td { (health(&row.health)) }
         }
     } };
@@ -87,7 +88,7 @@ fn outbound(visit: &Visit, gateways: &[proto::Gateway], networks: &[proto::Netwo
     let fields = html! {
         (form.tenant())
         (form.choice("network", "Network", "", routed.iter().map(|row| (&row.name, &row.name))))
-        (form.text("address", "Outbound address", "", "A floating IP that is not attached. Empty: the hosts' addresses."))
+        (form.text("address", "Outbound address", "", "A floating IP that is not attached. Empty: the nodes' addresses."))
     };
     html! {
         @if !gateways.is_empty() { h2 { "Gateways" } (table("gateways", &["Network", "Outbound address", "Node", "Health"], rows)) }
@@ -146,7 +147,7 @@ pub(super) async fn floating_ips(visit: &Visit<'_>) -> Result<Page, ApiError> {
         @let (form, set) = (Form::filled(visit, &format!("set-{}", row.id), &row.revision), format!("SetFloatingIp?tenant={}&floating_ip={}", row.tenant, row.id));
         tr id=(row.id) {
             td { (row.address) (owner(visit, &row.tenant)) }
-            td { @if row.nat_gateway.is_empty() { (row.vm) } @else { "NAT gateway " (row.nat_gateway) } }
+            td { @if row.nat_gateway.is_empty() { (links::named(visit, "vm", &row.tenant, &row.vm)) } @else { "NAT gateway " (row.nat_gateway) } }
             td { @if row.open.is_empty() { "nothing" } @else { (row.open.join(", ")) } }
             td { (health(&row.health)) }
             td {
@@ -165,7 +166,7 @@ pub(super) async fn floating_ips(visit: &Visit<'_>) -> Result<Page, ApiError> {
             p { "Floating IPs are given from: " (or(&pool, "no addresses yet")) "." }
             @if visit.is_operator() {
                 @let form = Form::filled(visit, "pool", "");
-                @let hint = "Unused addresses of the hosts' network, by commas, such as 203.0.113.10-203.0.113.99.";
+                @let hint = "Unused addresses of the nodes' network, by commas, such as 203.0.113.10-203.0.113.99.";
                 (form.folded("Change the pool", form.text("ranges", "Addresses", &pool, hint), "Save pool", "SetFloatingPool"))
             }
         }

@@ -4,7 +4,7 @@ use api::{error::ApiError, proto, size_text};
 use maud::{Markup, html};
 
 use super::{
-    Page, Visit, capacity,
+    Page, Visit, capacity, links,
     widget::{count, health, place_of, share},
 };
 
@@ -15,9 +15,11 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, ApiError> {
     // The calls run concurrently, because each waits for any unresponsive controller.
     let (found, leader, hosts) = tokio::join!(visit.read("ListAlerts", visit.listing()), leader(visit), hosts(visit));
     let found: proto::ListAlertsReply = found?;
-    let hosts = hosts?;
+    let (hosts, machines) = (hosts?, super::counts::of_machines(visit).await?);
     let body = html! {
-        @if visit.may_change() { p { a.button.primary href=(visit.link("/vms/new")) { "New machine" } } }
+        dl.cards { @for (word, title) in [("running", "Running machines"), ("stopped", "Stopped"), ("pending", "Pending"), ("failed", "Failed"), ("lost", "Lost")] {
+            div { dt { (title) } dd { a href=(visit.link(&format!("/vms?status={word}"))) { (machines(word)) span.unseen { " " (word) } } } }
+        } }
         h2 { "Needs attention" }
         @if found.alerts.is_empty() { p.none { "Nothing needs attention." } }
         @for found in &found.alerts { (alert(visit, found)) }
@@ -30,7 +32,10 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, ApiError> {
             p { "There is no tenant yet. " a href="/images" { "Import an image" } " to get the tenant 'default', or " a href="/tenants" { "create a tenant" } "." }
         }
     };
-    Ok(Page::new("Overview", body).watching("node tenant controller").command("alert list"))
+    Ok(Page::new("Overview", body)
+        .beside(super::vms::new_button(visit))
+        .watching("node tenant controller")
+        .command("alert list"))
 }
 
 fn quota(tenant: &proto::Tenant) -> Markup {
@@ -74,9 +79,19 @@ async fn leader(visit: &Visit<'_>) -> Option<String> {
 fn alert(visit: &Visit, alert: &proto::Alert) -> Markup {
     let place = match place_of(&alert.id) {
         Some(_) if alert.id.starts_with("img-") && alert.kind.starts_with("backup") => "/backups".into(),
-        place => place.unwrap_or_else(|| "/quorum".into()),
+        Some(place) => place,
+        None => {
+            let pages = [
+                ("offsite", "/offsite"),
+                ("receiver", "/notifications"),
+                ("recovery", "/recovery"),
+                ("run", "/node-runs"),
+                ("rebuilding", "/recovery"),
+            ];
+            pages.iter().find(|it| alert.kind.starts_with(it.0)).map_or("/quorum", |it| it.1).into()
+        }
     };
-    html! { .notice.bad { p { a href=(visit.link(&place)) { (alert.what) } } p { (alert.remedy) } } }
+    html! { .notice.bad { p { a href=(visit.link(&place)) { (alert.what) } } p { (links::advice(visit, &place, &alert.remedy)) } } }
 }
 
 #[cfg(test)]

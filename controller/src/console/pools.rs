@@ -51,7 +51,7 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
     } };
     let form = Form::new(visit, "new");
     let fields = html! {
-        (form.text("name", "Name", "", "Each host needs Ceph's configuration and key in pools/NAME/ of its agent's directory."))
+        (form.text("name", "Name", "", "Each node needs Ceph's configuration and key in pools/NAME/ of its agent's directory."))
         (form.text("fsid", "Ceph's fsid", "", "As 'ceph fsid' prints it."))
         (form.text("ceph_pool", "Ceph pool", "", "The name of an RBD pool in that Ceph."))
         (form.text("size_bytes", "Size", "", "Such as 20TiB. It limits the sizes of all volumes and snapshots together."))
@@ -74,7 +74,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
     };
     let body = html! {
         p { (health(&pool.health)) small { (marks(&pool)) } }
-        (remedy(pool.health.as_ref()))
+        (remedy(visit, pool.health.as_ref()))
         (facts(&[
             ("Kind", if is_ceph(&pool) { "Ceph RBD" } else { "built in: files on the nodes' own disks" }.into()),
             ("Ceph's fsid", pool.fsid.clone()),

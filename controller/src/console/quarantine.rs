@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use super::{
     Page, Visit,
     form::Form,
+    links,
     visit::ROWS,
     widget::{or, pager, table, time},
 };
@@ -17,7 +18,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, ApiError> {
     let rows = html! { @for disk in reply.entries.iter().skip(skipped).take(ROWS) {
         tr {
             td { (or(&disk.name, &disk.vm)) small { (or(&disk.tenant, "a deleted machine")) } }
-            td { (disk.node) small { (disk.entry) } }
+            td { (links::named(visit, "node", "", &disk.node)) small { (disk.entry) } }
             td.number { (size_text(disk.bytes)) }
             td { (time(disk.since_millis)) }
             td { @if visit.is_operator() { (actions(visit, disk)) } }

@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use super::{
     Page, Visit, choices,
     form::{self, Form},
+    links,
     visit::ROWS,
     widget::{health, or, owner, pager, table},
 };
@@ -60,7 +61,7 @@ fn of_subnets(visit: &Visit, subnets: &[proto::Subnet], networks: &Choices, tabl
         @let own = tables.iter().filter(|it| it.network_id == row.network_id).map(|it| (&it.id, it.labels.shown(&it.name)));
         tr id=(row.id) {
             td { (name) (owner(visit, &row.tenant)) }
-            td { (row.network) }
+            td { (links::named(visit, "network", &row.tenant, &row.network)) }
             td { (row.range) small { "zone " (row.zone) ", " (row.addresses_free) " free" } }
             td {
                 @match row.way_out.as_str() {
@@ -103,7 +104,7 @@ fn of_tables(
         @let is_main = row.associations.iter().any(|it| it.subnet_id.is_empty());
         tr id=(row.id) {
             td { (name) (owner(visit, &row.tenant)) }
-            td { (row.network) }
+            td { (links::named(visit, "network", &row.tenant, &row.network)) }
             td { (or(&row.target, "none")) @if row.is_blackhole { " (gone)" } }
             td { (row.associations.iter().map(|it| or(&it.subnet, "all others")).collect::<Vec<_>>().join(", ")) }
             td {
@@ -153,9 +154,9 @@ fn of_nat_gateways(visit: &Visit, gateways: &[proto::NatGateway], subnets: &[pro
     let rows = html! { @for row in gateways {
         tr id=(row.id) {
             td { (row.labels.shown(&row.name)) small { (row.id) } (owner(visit, &row.tenant)) }
-            td { (row.subnet) }
+            td { (links::named(visit, "subnet", &row.tenant, &row.subnet)) }
             td { (row.address) }
-            td { (row.node) }
+            td { (links::named(visit, "node", "", &row.node)) }
             td { (health(&row.health)) }
             td { (form::delete(visit, &row.id, &row.name, &format!("DeleteNatGateway?name={}", row.id))) }
         }

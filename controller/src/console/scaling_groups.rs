@@ -12,8 +12,9 @@ use super::{
     Page, Visit,
     choices::{self, Choices},
     form::{self, Form},
+    links,
     visit::ROWS,
-    widget::{facts, health, or, owner, pager, remedy, status, table, time},
+    widget::{health, linked_facts, or, owner, pager, remedy, status, table, time},
 };
 use crate::core::url::encoded;
 
@@ -26,7 +27,7 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
         tr id=(row.id) {
             td { a href=(visit.link(&format!("/scaling-groups/{}", row.id))) { (row.labels.shown(&row.name)) } (owner(visit, &row.tenant)) }
             td { (health(&row.health)) }
-            td { (names(row.template.as_slice())) }
+            td { (parts(visit, row.template.as_slice())) }
             td { (size(row)) }
             td.number { (row.members.len()) }
         }
@@ -41,6 +42,20 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
 
 fn size(row: &proto::ScalingGroup) -> String {
     format!("{} ({} to {})", row.desired, row.min, row.max)
+}
+
+fn parts(visit: &Visit, all: &[proto::GroupPart]) -> Markup {
+    html! { @for (at, it) in all.iter().enumerate() { @if at > 0 { ", " } (links::by_id(visit, &it.id, or(&it.name, "(deleted)"))) } }
+}
+
+fn linked(visit: &Visit, row: &proto::ScalingGroup, fact: &str) -> Option<Markup> {
+    Some(match fact {
+        "Launch template" => html! { (parts(visit, row.template.as_slice())) ", version " (row.version) },
+        "Network" => parts(visit, row.network.as_slice()),
+        "Subnets" => parts(visit, &row.subnets),
+        "Target groups" => parts(visit, &row.target_groups),
+        _ => return None,
+    })
 }
 
 fn names(parts: &[proto::GroupPart]) -> String {
@@ -109,8 +124,8 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
     let forms = if may_change { Some(changes(visit, &row, &it).await?) } else { None };
     let body = html! {
         p { (health(&row.health)) }
-        (remedy(row.health.as_ref()))
-        (facts(&[
+        (remedy(visit, row.health.as_ref()))
+        (linked_facts(&[
             ("Launch template", format!("{}, version {}", names(row.template.as_slice()), row.version)),
             ("Size", size(&row)),
             ("CPU target", target.unwrap_or_default()),
@@ -118,8 +133,11 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
             ("Subnets", names(&row.subnets)),
             ("Target groups", names(&row.target_groups)),
             ("Unhealthy targets", replaced.unwrap_or_default()),
+            ("Last refresh", row.refreshes.first().map(ToString::to_string).unwrap_or_default()),
+            ("Lifetime of a machine", if row.lifetime_millis > 0 { duration_text(row.lifetime_millis) } else { String::new() }),
+            ("Suspended", row.suspended.join(", ")),
             ("Labels", row.labels.text()),
-        ]))
+        ], |name, _| linked(visit, &row, name)))
         h2 { "Members" }
         (table("members", &["Machine", "Stage", "Zone", ">Version", "Actions"], members))
         @if let Some(forms) = forms { (forms) }
@@ -163,6 +181,7 @@ async fn changes(visit: &Visit<'_>, row: &proto::ScalingGroup, it: &str) -> Resu
     };
     let (called, warning) = (row.labels.name_or(&row.name), "Its machines are deleted too, with their disks.");
     Ok(html! {
+        (refresh(visit, row, it))
         (sizes.folded("Change the size", size_fields, "Save size", &action))
         (template.folded("Change the template", template_fields, "Save template", &action))
         (cpu.folded("CPU target", cpu_fields, "Save CPU target", &action))
@@ -172,4 +191,22 @@ async fn changes(visit: &Visit<'_>, row: &proto::ScalingGroup, it: &str) -> Resu
             .row.aside { (form::button("Remove the CPU target", called, &format!("{action}&removes_policy={}", encoded(&policy.name)))) }
         }
     })
+}
+
+fn refresh(visit: &Visit, row: &proto::ScalingGroup, it: &str) -> Markup {
+    let (form, called) = (Form::new(visit, "refresh"), row.labels.name_or(&row.name));
+    if row.refreshes.first().is_some_and(proto::Refresh::is_under_way) {
+        return html! { .row.aside { (form::button("Cancel the refresh", called, &format!("CancelRefresh?{it}"))) } };
+    }
+    let fields = html! {
+        (form.text("version", "Version of the new machines", &row.version, VERSION_HINT))
+        .pair {
+            (form.text("min_percent", "Fewest that serve, in %", "", "Empty: as the group says."))
+            (form.text("max_percent", "Most that exist, in %", "", "Up to 200."))
+            (form.text("warmup_millis", "Time until one counts", "", "Such as 2m."))
+        }
+        (form.tick("skips_matching", "Keep the machines that have this version", false))
+        (form.confirmation(called, "The old machines are deleted with their disks."))
+    };
+    form.folded("Replace all machines", fields, "Start the refresh", &format!("RefreshScalingGroup?{it}"))
 }

@@ -82,7 +82,7 @@ fn text(message: &DynamicMessage, name: &str) -> Option<String> {
 /// Returns label and text of what a reply shows only once.
 fn secret(reply: &DynamicMessage) -> Option<(String, String)> {
     let labelled = |label: &str, of, name| Some((format!("{label} of {}", text(reply, of)?), text(reply, name)?));
-    let invitation = || Some(("Command for the new host".into(), text(reply, "token").and(text(reply, "command"))?));
+    let invitation = || Some(("Command for the new node".into(), text(reply, "token").and(text(reply, "command"))?));
     let of_login = || secret(reply.get_field_by_name("login")?.as_message()?);
     let warned = |(label, secret): (String, String)| match text(reply, "warning") {
         Some(warning) => (format!("{label} ({warning})"), secret),

@@ -11,8 +11,9 @@ use maud::{Markup, html};
 use super::{
     Page, Visit, choices,
     form::{self, Form},
+    links,
     visit::ROWS,
-    widget::{facts, owner, pager, status, table},
+    widget::{linked_facts, owner, pager, status, table},
 };
 
 const CHECK_HINT: &str = "tcp, or http:/PATH";
@@ -24,7 +25,7 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
     let rows = html! { @for row in &groups {
         tr id=(row.id) {
             td { a href=(visit.link(&format!("/target-groups/{}", row.id))) { (row.labels.shown(&row.name)) } (owner(visit, &row.tenant)) }
-            td { (row.balancer) }
+            td { (links::named(visit, "lb", &row.tenant, &row.balancer)) }
             td.number { (row.port) }
             td.number { (row.targets.len()) }
         }
@@ -62,7 +63,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
     let rows = html! { @for target in &group.targets {
         @let removal = format!("RemoveTargets?{it}&targets={}:{}", target.vm_id, target.port);
         tr {
-            td { (target.vm) small { (target.address) ":" (target.port) } }
+            td { (links::named(visit, "vm", &group.tenant, &target.vm)) small { (target.address) ":" (target.port) } }
             td { (status(&target.state)) small { (target.reason) } }
             td.number { (target.connections) }
             td { @if visit.may_change() { (form::button("Remove", &target.vm, &removal)) } }
@@ -75,14 +76,14 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
         (form.text("targets.more", "More targets", "", "MACHINE or MACHINE:PORT, by commas."))
     };
     let body = html! {
-        (facts(&[
+        (linked_facts(&[
             ("Network", group.network.clone()),
             ("Port", group.port.to_string()),
             ("Load balancer", group.balancer.clone()),
             ("Health check", group.check.clone()),
             ("Drain time", duration_text(group.drain_millis)),
             ("Labels", group.labels.text()),
-        ]))
+        ], |name, value| links::fact(visit, &group.tenant, name, value)))
         h2 { "Targets" }
         (table("targets", &["Machine", "State", ">Connections", "Actions"], rows))
         @if visit.may_change() {

@@ -4,8 +4,8 @@ use api::{error::ApiError, proto};
 use maud::{Markup, html};
 
 use super::{
-    Page, Visit,
-    widget::{owner, place_of, progress, status, table, time},
+    Page, Visit, links,
+    widget::{owner, progress, status, table, time},
 };
 
 /// Limits the rows, because a page with progress is fetched twice a second.
@@ -32,7 +32,7 @@ fn listed(visit: &Visit, tasks: &[proto::Task], more: u64) -> Markup {
         tr {
             td {
                 (task.kind) " "
-                @match place_of(&task.id) { Some(place) => a href=(visit.link(&place)) { (task.name) }, None => (task.name) }
+                (links::by_id(visit, &task.id, &task.name))
                 (owner(visit, &task.tenant))
             }
             td {
@@ -41,7 +41,7 @@ fn listed(visit: &Visit, tasks: &[proto::Task], more: u64) -> Markup {
                 small { (task.reason) }
             }
             td { @if task.since_millis > 0 { (time(task.since_millis)) } }
-            @if visit.sees_all() { td { (task.node) } }
+            @if visit.sees_all() { td { (links::named(visit, "node", "", &task.node)) } }
         }
     } };
     let more = more + tasks.len().saturating_sub(MOST_SHOWN) as u64;

@@ -115,6 +115,9 @@ impl<'a> Visit<'a> {
 
     /// Returns the address of another page, for the same tenant.
     pub fn link(&self, place: &str) -> String {
+        if let Some((page, part)) = place.split_once('#') {
+            return format!("{}#{part}", self.link(page));
+        }
         match self.asked("tenant") {
             "" => place.into(),
             _ if place.contains("tenant=") => place.into(),
@@ -128,7 +131,7 @@ impl<'a> Visit<'a> {
 
     /// Returns this page's URL with one query parameter replaced. A list then starts at its first page.
     pub fn here_with(&self, name: &str, value: &str) -> String {
-        let stays = |pair: &(&str, &str)| name.is_empty() || ![name, "after"].contains(&pair.0);
+        let stays = |pair: &(&str, &str)| pair.0 != "open" && (name.is_empty() || ![name, "after"].contains(&pair.0));
         let kept = self.query.iter().map(|(name, value)| (name.as_str(), value.as_str())).filter(stays);
         let pairs = kept.chain([(name, value)]).filter(|pair| !pair.1.is_empty());
         let query: Vec<_> = pairs.map(|(name, value)| format!("{}={}", encoded(name), encoded(value))).collect();

@@ -1,17 +1,16 @@
-//! The list of machines, and what the pages of one machine share.
+//! What the pages of machines share.
 
-use api::{error::ApiError, proto, size_text};
+use api::{error::ApiError, proto};
 use maud::{Markup, html};
 
 use super::{
-    Page, Visit,
-    form::{self, Form},
-    visit::ROWS,
-    widget::{filters, owner, pager, progress, status_with, table, time},
+    Visit, form,
+    widget::{progress, status_with},
 };
 
 pub(super) mod create;
 mod devices;
+pub(super) mod list;
 pub(super) mod records;
 pub(super) mod screens;
 pub(super) mod settings;
@@ -21,16 +20,6 @@ const START: &str = "SetVmPower?wanted=running";
 const STOP: &str = "SetVmPower?wanted=stopped";
 const REBOOT: &str = "RebootVm?";
 const BACK_UP: &str = "BackUpVm?full=false";
-const STATUSES: [(&str, &str); 8] = [
-    ("", "All"),
-    ("running", "Running"),
-    ("stopped", "Stopped"),
-    ("suspended", "Suspended"),
-    ("pending", "Pending"),
-    ("interrupted", "Interrupted"),
-    ("failed", "Failed"),
-    ("lost", "Lost"),
-];
 const RECOVERIES: [(&str, &str); 4] = [
     ("restart-in-place", "restart-in-place: waits for its node"),
     ("exclusive", "exclusive: goes elsewhere, from Ceph or its backup; never two run"),
@@ -48,57 +37,8 @@ pub(super) const HARDWARE: [(&str, &str); 3] = [
 ];
 pub(super) const FIRMWARE: [(&str, &str); 2] = [("bios", "BIOS"), ("uefi", "UEFI")];
 
-pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
-    let [tenant, node, wanted, text, image] =
-        ["tenant", "node", "status", "text", "image"].map(|name| visit.asked(name).trim().to_lowercase());
-    let asked = proto::ListVmsRequest { tenant, node, status: wanted, text, image, ..Default::default() };
-    let ask = |after, limit| proto::ListVmsRequest { after, limit, ..asked.clone() };
-    let (vms, next) = visit.rows("ListVms", ROWS, ask, |page: proto::ListVmsReply| (page.vms, page.next)).await?;
-    let rows = html! { @for vm in &vms {
-        tr id=(vm.id) {
-            td {
-                @if visit.may_change() {
-                    input id={ "tick-" (vm.id) } type="checkbox" name="_each" value={ (vm.id) " " (vm.name) } aria-label={ "Select " (vm.name) };
-                }
-                a href=(visit.link(&format!("/vms/{}", vm.id))) { (vm.shown_name()) } (owner(visit, &vm.tenant))
-            }
-            td { (state(vm)) }
-            td { @for nic in &vm.nics { (nic.ip) " " } small { (vm.floating_ip) } }
-            td { (vm.flavor) small { (vm.shown_vcpus()) " vCPU, " (vm.shown_memory(size_text)) } }
-            td { (vm.node) }
-            td { (time(vm.backups.as_ref().map_or(0, |backups| backups.safe_at_millis))) }
-            @if visit.may_change() {
-                td { @if !vm.node.is_empty() && vm.status != "lost" { a href={ "/vms/" (vm.id) "/console" } { "Console" span.unseen { " of " (vm.name) } } } }
-            }
-        }
-    } };
-    let titles = ["Name", "Status", "Address", "Flavor", "Node", "Safe backup", "Actions"];
-    let body = html! {
-        p.row {
-            @if visit.may_change() { a.button.primary href=(visit.link("/vms/new")) { "New machine" } }
-            @for (word, text) in STATUSES {
-                a.tab href=(visit.here_with("status", word)) aria-current=[(asked.status == word).then_some("true")] { (text) }
-            }
-            a href=(visit.link("/top")) { "Heaviest machines" }
-        }
-        (filters(visit, "machines", &[("text", "with", &asked.text), ("node", "on node", &asked.node), ("image", "made from", &asked.image)]))
-        (Form::new(visit, "ticked").around(html! {
-            (table("machines", &titles[..6 + usize::from(visit.may_change())], rows))
-            @if visit.may_change() && !vms.is_empty() {
-                p.row.ticked {
-                    span.faint { "Selected machines:" }
-                    @for (label, action) in [("Start", START), ("Stop", STOP), ("Reboot", REBOOT), ("Back up", BACK_UP)] {
-                        button name="_do" value=(action) { (label) }
-                    }
-                    @if visit.is_operator() { button name="_do" value="MigrateVm?to=" { "Migrate" } }
-                }
-            }
-        }))
-        (pager(visit, &next))
-    };
-    // New machines appear at the end of the list, so only the last page watches all machines.
-    let watched = if next.is_empty() { vec!["vm"] } else { vms.iter().map(|vm| vm.id.as_str()).collect() };
-    Ok(Page::new("Machines", body).watching(&watched.join(" ")).command("vm list"))
+pub(super) fn new_button(visit: &Visit) -> Markup {
+    html! { @if visit.may_change() { a.button.primary.controls href=(visit.link("/vms/new")) { "New machine" } } }
 }
 
 pub(super) fn state(vm: &proto::Vm) -> Markup {

@@ -7,10 +7,10 @@ use super::{
     Page, Visit, backups,
     choices::{self, CHOICES},
     form::{self, Form},
-    people, pools,
+    links, people, pools,
     visit::ROWS,
     vms,
-    widget::{facts, filters, owner, pager, progress, remedy, status, status_with, table, time},
+    widget::{filters, linked_facts, owner, pager, progress, remedy, status, status_with, table, time},
 };
 
 const NAME_HINT: &str = "At most 20 lower-case letters, digits and dashes. The guest finds the disk by it.";
@@ -27,7 +27,7 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
             td { (link(visit, &volume.id, volume.labels.shown(&volume.name))) (owner(visit, &volume.tenant)) }
             td { (state(volume)) }
             td.number { (volume.size_text()) }
-            td { (volume.storage_pool) small { (volume.node) } }
+            td { (links::named(visit, "storage-pool", "", &volume.storage_pool)) small { (links::named(visit, "node", "", &volume.node)) } }
             td { (machine(visit, volume)) @if volume.root { small { "root disk" } } }
             td.number { (volume.snapshots) }
         }
@@ -108,8 +108,8 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
     let is_whole = !["creating", "failed"].contains(&volume.status.as_str());
     let body = html! {
         p { (state(&volume)) }
-        (remedy(volume.health.as_ref()))
-        (details(&volume))
+        (remedy(visit, volume.health.as_ref()))
+        (details(visit, &volume))
         p.row {
             @if is_attached { a href=(visit.link(&format!("/vms/{}", volume.vm_id))) { "Its machine " (volume.vm) } }
             a href={ "/backups?tenant=" (volume.tenant) "&of=" (volume.id) } { "Its backups" }
@@ -140,7 +140,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
     Ok(Page::new(&volume.name, body).watching(&watched).command(&format!("volume show {}", volume.name)))
 }
 
-fn details(volume: &proto::Volume) -> Markup {
+fn details(visit: &Visit, volume: &proto::Volume) -> Markup {
     let machine = match (volume.root, volume.ends_with_vm) {
         (false, _) => volume.vm.clone(),
         (true, false) => format!("{}, as its root disk; it stays when that is deleted", volume.vm),
@@ -150,19 +150,25 @@ fn details(volume: &proto::Volume) -> Markup {
     let client = |it: &proto::CephClient| {
         format!("{} on {}{}", it.address, it.node, if it.stale { " (being fenced)" } else { "" })
     };
-    facts(&[
-        ("Size", volume.size_text()),
-        ("Storage pool", volume.storage_pool.clone()),
-        ("Node of its file", volume.node.clone()),
-        ("Machine", machine),
-        ("In the guest", volume.device.clone()),
-        ("Made from", volume.source.clone()),
-        ("Newest backup", if volume.backing_up { format!("{newest}; a backup is being made") } else { newest.into() }),
-        ("Last backup failed", volume.backup_reason.clone()),
-        ("Image in Ceph", volume.ceph_image.clone()),
-        ("Ceph clients", volume.clients.iter().map(client).collect::<Vec<_>>().join(", ")),
-        ("Created", format!("{} as {} of {}", time(volume.created_at_millis), volume.id, volume.tenant)),
-    ])
+    linked_facts(
+        &[
+            ("Size", volume.size_text()),
+            ("Storage pool", volume.storage_pool.clone()),
+            ("Node of its file", volume.node.clone()),
+            ("Machine", machine),
+            ("In the guest", volume.device.clone()),
+            ("Made from", volume.source.clone()),
+            (
+                "Newest backup",
+                if volume.backing_up { format!("{newest}; a backup is being made") } else { newest.into() },
+            ),
+            ("Last backup failed", volume.backup_reason.clone()),
+            ("Image in Ceph", volume.ceph_image.clone()),
+            ("Ceph clients", volume.clients.iter().map(client).collect::<Vec<_>>().join(", ")),
+            ("Created", format!("{} as {} of {}", time(volume.created_at_millis), volume.id, volume.tenant)),
+        ],
+        |name, value| links::fact(visit, &volume.tenant, name, value),
+    )
 }
 
 /// Draws the forms that give the volume to a machine, or take it away.
@@ -242,7 +248,7 @@ pub(super) async fn of_machine(visit: &Visit<'_>, vm: &proto::Vm) -> Result<Mark
             }
             td { (status(&volume.status)) }
             td.number { (size_text(volume.size_bytes)) }
-            td { (volume.storage_pool) }
+            td { (links::named(visit, "storage-pool", "", &volume.storage_pool)) }
         }
     } };
     let form = Form::new(visit, "attach");

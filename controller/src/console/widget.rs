@@ -4,16 +4,25 @@ use api::{invoice::decimal, moment::moment_text, proto};
 use maud::{Markup, html};
 
 use super::Visit;
+pub(super) use super::links::{place_of, remedy};
 
 const HOURS_A_MONTH: i128 = 730;
 
 /// Renders a table with a column for each title. A title that begins with `>` marks a numeric column.
 pub(super) fn table(name: &str, titles: &[&str], rows: Markup) -> Markup {
+    headed_table(
+        name,
+        html! { @for title in titles { th.number[title.starts_with('>')] { (title.trim_start_matches('>')) } } },
+        rows,
+    )
+}
+
+pub(super) fn headed_table(name: &str, head: Markup, rows: Markup) -> Markup {
     html! {
         @if rows.0.is_empty() { p.none { "No " (name) "." } } @else {
             .scroll role="region" aria-label=(name) tabindex="0" {
                 table {
-                    thead { tr { @for title in titles { th.number[title.starts_with('>')] { (title.trim_start_matches('>')) } } } }
+                    thead { tr { (head) } }
                     tbody { (rows) }
                 }
             }
@@ -39,7 +48,15 @@ pub(super) fn filters(visit: &Visit, things: &str, all: &[(&str, &str, &String)]
 
 /// Draws names and values; those without a value are left out.
 pub(super) fn facts(pairs: &[(&str, String)]) -> Markup {
-    html! { dl.facts { @for (name, value) in pairs { @if !value.is_empty() { dt { (name) } dd { (value) } } } } }
+    linked_facts(pairs, |_, _| None)
+}
+
+/// Works like `facts`. `link` gets a name and its value, and may draw that in another way.
+pub(super) fn linked_facts(pairs: &[(&str, String)], link: impl Fn(&str, &str) -> Option<Markup>) -> Markup {
+    html! { dl.facts { @for (name, value) in pairs { @if !value.is_empty() {
+        dt { (name) }
+        dd { @match link(name, value) { Some(link) => (link), None => (value) } }
+    } } } }
 }
 
 /// Draws a status as a word, with a colour beside it.
@@ -67,17 +84,12 @@ pub(super) fn health(health: &Option<proto::Health>) -> Markup {
 /// while it can be trusted.
 pub(super) fn status_with(word: &str, health: Option<&proto::Health>) -> Markup {
     let Some(health) = health else { return status(word) };
-    html! { span.status.(colour(&health.state)) { (word) } @if !health.reason.is_empty() { small { (health.reason) } } }
+    html! { span.status.(colour(&health.state)) { (word) } " " @if !health.reason.is_empty() { small { (health.reason) } } }
 }
 
 /// Draws how far a step has come. While a page has such a bar, its script refreshes it twice a second.
 pub(super) fn progress(of: Option<&proto::Progress>) -> Markup {
     html! { @if let Some(of) = of { progress max="100" value=(of.percent) aria-label=(of.step) {} small { (of.step) @if of.percent > 0 { ", " (of.percent) " %" } } } }
-}
-
-/// Draws what to do about a thing's health, if anything.
-pub(super) fn remedy(health: Option<&proto::Health>) -> Markup {
-    html! { @if let Some(health) = health.filter(|health| !health.remedy.is_empty()) { p.notice { (health.remedy) } } }
 }
 
 /// Draws how much of a limit is used; `u64::MAX` is no limit.
@@ -86,23 +98,6 @@ pub(super) fn share(what: &str, used: u64, limit: u64, text: fn(u64) -> String) 
         (text(used))
         @if limit != u64::MAX { span.faint { " of " (text(limit)) } meter value=(used) max=(limit) aria-label=(what) {} }
     }
-}
-
-/// Returns the address of the page that shows the thing with this id.
-pub(super) fn place_of(id: &str) -> Option<String> {
-    Some(match id.split_once('-')?.0 {
-        "vm" => format!("/vms/{id}"),
-        "node" => format!("/nodes/{id}"),
-        "vol" => format!("/volumes/{id}"),
-        "pool" => format!("/storage-pools/{id}"),
-        "lb" => format!("/load-balancers/{id}"),
-        "lt" => format!("/launch-templates/{id}"),
-        "asg" => format!("/scaling-groups/{id}"),
-        "img" => format!("/images/{id}"),
-        "net" => "/networks".into(),
-        "subnet" | "rtb" | "igw" | "nat" => "/subnets".into(),
-        _ => return None,
-    })
 }
 
 /// Returns `text`, or `otherwise` if that is empty.

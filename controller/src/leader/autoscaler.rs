@@ -26,6 +26,7 @@ pub(crate) fn start(core: &Arc<Core>, socket: &Path) -> Result<()> {
         &token,
     )?;
     tokio::spawn(super::scaling_groups::run(core.clone(), client.clone()));
+    tokio::spawn(super::refreshes::run(core.clone(), client.clone()));
     let core = core.clone();
     tokio::spawn(async move {
         loop {

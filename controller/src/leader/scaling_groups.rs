@@ -74,7 +74,7 @@ fn resizes(
         let to = trackers.entry(row.id).or_default().size(row, load, now, (window, clock))?;
         Some(ScalingGroupCommand::Resize { group: row.id, from: row.desired, to })
     };
-    groups.values().filter(|row| row.policy.is_some()).filter_map(resize).collect()
+    groups.values().filter(|row| row.policy.is_some() && row.does("cpu")).filter_map(resize).collect()
 }
 
 /// A group replaces one member at a time, because it may be the check that is wrong.
@@ -90,7 +90,11 @@ fn checked(state: &State, now: Timestamp) -> Vec<Checked> {
             target_groups: row.target_groups.clone(),
         }
     };
-    let groups = state.scaling_groups().values().filter(|row| row.replaces_unhealthy).filter(is_calm);
+    let groups = state
+        .scaling_groups()
+        .values()
+        .filter(|row| row.replaces_unhealthy && row.replaces() && row.refresh().is_none())
+        .filter(is_calm);
     groups.map(of_group).filter(|it| !it.members.is_empty()).collect()
 }
 

@@ -9,6 +9,7 @@ use prost::Message;
 use super::{
     Flow, MAX_LARGE_BYTES, MAX_REQUEST_BYTES, Service,
     balancing::balancer,
+    balancing::scaling_group,
     call::Call,
     machines::{cdrom, device_class, disk, hardware, nic, vm},
     networks::{floating, network, security},
@@ -108,6 +109,7 @@ calls! { |it, call|
 
     create_vm(CreateVmRequest) -> Vm = it.vm_create(call).await;
     create_vms(CreateVmsRequest) -> ListVmsReply = it.vms_create(call).await;
+    count_vms(ListRequest) -> VmCounts = it.vm_counts(call).await;
     get_vm_defaults(GetVmDefaultsRequest) -> VmDefaults = it.vm_defaults(call).await;
     clone_vm(CloneVmRequest) -> Vm = it.vm_clone(call).await;
     get_vm(GetVmRequest) -> Vm = it.vm_get(call).await;
@@ -258,15 +260,18 @@ calls! { |it, call|
     delete_template_versions(DeleteTemplateVersionsRequest) -> LaunchTemplate =
         it.changed("DeleteTemplateVersions", call, super::balancing::launch_template::delete_versions, super::balancing::launch_template::shown).await;
     create_scaling_group(ScalingGroupRequest) -> ScalingGroup =
-        it.changed("CreateScalingGroup", call, super::balancing::scaling_group::create, super::balancing::scaling_group::shown).await;
+        it.changed("CreateScalingGroup", call, scaling_group::create, scaling_group::shown).await;
     list_scaling_groups(ListRequest) -> ListScalingGroupsReply = it.scaling_group_list(call).await;
-    get_scaling_group(NamedRef) -> ScalingGroup = it.one_of(call, super::balancing::scaling_group::shown).await;
+    get_scaling_group(NamedRef) -> ScalingGroup = it.one_of(call, scaling_group::shown).await;
     change_scaling_group(ScalingGroupRequest) -> ScalingGroup =
-        it.changed("ChangeScalingGroup", call, super::balancing::scaling_group::change, super::balancing::scaling_group::shown).await;
+        it.changed("ChangeScalingGroup", call, scaling_group::change, scaling_group::shown).await;
+    refresh_scaling_group(RefreshRequest) -> ScalingGroup =
+        it.changed("RefreshScalingGroup", call, scaling_group::refresh, scaling_group::shown).await;
+    cancel_refresh(NamedRef) -> ScalingGroup = it.changed("CancelRefresh", call, scaling_group::cancel_refresh, scaling_group::shown).await;
     remove_group_members(RemoveGroupMembersRequest) -> ScalingGroup =
-        it.changed("RemoveGroupMembers", call, super::balancing::scaling_group::remove_members, super::balancing::scaling_group::shown).await;
+        it.changed("RemoveGroupMembers", call, scaling_group::remove_members, scaling_group::shown).await;
     delete_scaling_group(DeleteScalingGroupRequest) -> Done =
-        it.do_change("DeleteScalingGroup", call, super::balancing::scaling_group::delete).await;
+        it.do_change("DeleteScalingGroup", call, scaling_group::delete).await;
     list_balancers(ListRequest) -> ListBalancersReply = it.balancer_list(call).await;
     get_balancer(NamedRef) -> Balancer = it.balancer_get(call).await;
     delete_balancer(NamedRef) -> Done = it.do_change("DeleteBalancer", call, balancer::delete).await;
@@ -321,6 +326,7 @@ calls! { |it, call|
     export_image(NamedRef) -> Flow<Chunk> = it.image_export(call).await;
     list_images(ListRequest) -> ListImagesReply = it.image_list(call).await;
     get_image(NamedRef) -> Image = it.image_get(call).await;
+    copy_image(CopyImageRequest) -> Image = it.changed("CopyImage", call, image::copy, view::image).await;
     share_image(ShareImageRequest) -> Image = it.changed("ShareImage", call, image::share, view::image).await;
     set_image(SetImageRequest) -> Image = it.changed("SetImage", call, image::set, view::image).await;
     list_catalogue(ListRequest) -> ListCatalogueReply = it.catalogue_list(call).await;

@@ -8,6 +8,7 @@ pub(super) mod guest;
 pub(super) mod hardware;
 pub(super) mod history;
 pub(super) mod launch;
+mod list;
 pub(super) mod nic;
 pub(super) mod options;
 pub(super) mod password;

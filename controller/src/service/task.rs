@@ -28,6 +28,7 @@ impl Service {
         self.gather::<Vm>(&mut list, tenant, of_vm).await;
         self.gather::<Volume>(&mut list, tenant, of_volume).await;
         self.gather::<Image>(&mut list, tenant, of_image).await;
+        self.gather::<model::ScalingGroup>(&mut list, tenant, of_scaling_group).await;
         list.tasks.sort_by_key(|task| task.since_millis);
         if !caller.sees_all() {
             list.tasks.iter_mut().for_each(|task| task.node.clear());
@@ -82,6 +83,13 @@ fn add(list: &mut proto::ListTasksReply, mut tasks: impl Iterator<Item = proto::
 fn task<T: Owned>(state: &State, kind: &str, row: &T, since: model::Timestamp) -> proto::Task {
     let (id, tenant) = (row.id().to_string(), view::tenant_name(state, row.tenant()));
     proto::Task { kind: kind.into(), id, tenant, name: row.name(), since_millis: since.0, ..Default::default() }
+}
+
+fn of_scaling_group(state: &State, _: &Telemetry, row: &model::ScalingGroup) -> Vec<proto::Task> {
+    let Some(refresh) = row.refresh() else { return Vec::new() };
+    let shown = super::balancing::scaling_group::shown_refresh(row, refresh);
+    let progress = Some(proto::Progress { step: "replacing members".into(), percent: shown.percent() });
+    vec![proto::Task { progress, reason: shown.reason, ..task(state, "refresh", row, refresh.started_at) }]
 }
 
 fn of_vm(state: &State, telemetry: &Telemetry, vm: &Vm) -> Vec<proto::Task> {

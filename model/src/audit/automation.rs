@@ -90,7 +90,10 @@ fn of_balancing(see: &Sight, command: &Command) -> Option<(&'static str, Subject
             S::Set { group, .. } => ("scaling-group set", see.row(group, of_scaling_group)),
             S::Remove { group, .. } => ("scaling-group remove", see.row(group, of_scaling_group)),
             S::Delete { group, .. } => ("scaling-group delete", see.row(group, of_scaling_group)),
-            S::Tend { .. } | S::Resize { .. } | S::Replace { .. } => return None,
+            S::Release { group, .. } => ("scaling-group remove --keep", see.row(group, of_scaling_group)),
+            S::Refresh { group, .. } => ("scaling-group refresh", see.row(group, of_scaling_group)),
+            S::CancelRefresh { group } => ("scaling-group cancel-refresh", see.row(group, of_scaling_group)),
+            S::Accept { .. } | S::Tend { .. } | S::Resize { .. } | S::Replace { .. } => return None,
         },
         Of::TargetGroup(command) => match command {
             T::Create { tenant, name, .. } => ("target-group create", see.made(*tenant, name, of_target_group)),
@@ -230,6 +233,11 @@ fn of_scaling_group(state: &State, row: &ScalingGroup) -> Facts {
     let staying = row.members.iter().filter(|(_, member)| member.stage.stays());
     facts
         .extend(staying.map(|(id, it)| ("members", format!("{id}{}", if it.protected { " (protected)" } else { "" }))));
+    facts.extend(row.refresh().map(|it| ("refresh", format!("{}, to version {}", it.number, it.launches.1))));
+    facts
+        .extend(row.refresh_bounds.map(|it| ("refresh bounds", format!("{} to {} %", it.min_percent, it.max_percent))));
+    facts.extend((row.lifetime_millis > 0).then(|| ("lifetime", duration_text(row.lifetime_millis))));
+    facts.extend(row.suspended.iter().map(|process| ("suspended", process.clone())));
     facts.extend(row.deleting.then(|| ("status", "deleting".into())));
     facts
 }

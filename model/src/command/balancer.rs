@@ -102,5 +102,7 @@ pub enum BalancerCommand {
         balancer: BalancerId,
         protected: Option<bool>,
         groups: Option<Vec<SecurityGroupId>>,
+        /// Empty: as they are. Those of the directors must stay.
+        subnets: Vec<crate::SubnetId>,
     },
 }

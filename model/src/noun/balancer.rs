@@ -38,7 +38,7 @@ pub struct Balancer {
 /// The listeners of a load balancer that leads to target groups (ADR 0113).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Front {
-    /// The first two hold the directors.
+    /// Those of the directors come first.
     pub subnets: Vec<SubnetId>,
     /// By number. A listener keeps its number when its port changes.
     pub listeners: BTreeMap<u32, GroupListener>,

@@ -60,6 +60,17 @@ pub struct Labels {
 impl Labels {
     /// Begins the key of a hidden label: a value that a client stores with the thing, and that lists leave out.
     pub const HIDDEN: &str = "trefoil:";
+    /// A hidden label: the machine's guest can read its labels as metadata.
+    pub const IN_METADATA: &str = "metadata-tags";
+    /// A hidden label: the machine is deleted when its guest shuts down by itself.
+    pub const ENDS_WITH_SHUTDOWN: &str = "ends-with-shutdown";
+
+    /// Returns whether one of these labels has an effect, which needs feature level 3.
+    pub(crate) fn has_option(values: &BTreeMap<String, String>) -> bool {
+        let mut hidden = values.keys().filter_map(|key| key.strip_prefix(Self::HIDDEN));
+        hidden.any(|key| [Self::IN_METADATA, Self::ENDS_WITH_SHUTDOWN].contains(&key))
+    }
+
     /// Limits the visible labels of a thing, and the hidden ones. This limit and the next three are those of EC2.
     pub const MOST: usize = 50;
     pub const MOST_KEY_CHARS: usize = 128;

@@ -14,8 +14,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    LaunchTemplateId, NetworkId, SubnetId, TargetGroupId, TenantId, Timestamp, VersionChoice, VmId, id::id,
-    owned::owned,
+    LaunchTemplateId, NetworkId, Refresh, RefreshBounds, RefreshOptions, SubnetId, TargetGroupId, TenantId, Timestamp,
+    VersionChoice, VmId, id::id, owned::owned,
 };
 
 id!(
@@ -61,6 +61,14 @@ pub struct ScalingGroup {
     pub deleting: bool,
     pub resized_at: Timestamp,
     pub created_at: Timestamp,
+    /// The last ones, oldest first. This and the following need feature level 3.
+    pub refreshes: Vec<Refresh>,
+    /// For refreshes that name none.
+    pub refresh_bounds: Option<RefreshBounds>,
+    /// A member is replaced after this long in service; 0: never.
+    pub lifetime_millis: u64,
+    /// Some of [`Self::PROCESSES`].
+    pub suspended: BTreeSet<String>,
 }
 
 owned!(ScalingGroup, ScalingGroupId, scaling_groups);
@@ -101,6 +109,8 @@ pub struct GroupMember {
     pub since: Timestamp,
     /// It is not deleted to shrink the group.
     pub protected: bool,
+    /// A refresh has launched it, and has not accepted it yet.
+    pub on_trial: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -196,6 +206,8 @@ pub struct ScalingActivity {
     pub cause: String,
     pub started_at: Timestamp,
     pub end: Option<(Timestamp, ActivityEnd)>,
+    /// The member left the group, and its machine stayed.
+    pub is_release: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -235,6 +247,10 @@ pub struct ScalingChange {
     /// Says for keys of labels whether new members get them.
     pub passed_on: BTreeMap<String, bool>,
     pub protected: BTreeMap<VmId, bool>,
+    /// `Some(None)` removes them.
+    pub refresh_bounds: Option<Option<RefreshBounds>>,
+    pub lifetime_millis: Option<u64>,
+    pub suspended: BTreeMap<String, bool>,
 }
 
 /// Commands that change scaling groups.
@@ -254,4 +270,28 @@ pub enum ScalingGroupCommand {
     Resize { group: ScalingGroupId, from: u32, to: u32 },
     /// Replace a member that fails its health check.
     Replace { group: ScalingGroupId, vm: VmId },
+    /// Begin to replace the members.
+    Refresh { group: ScalingGroupId, options: RefreshOptions },
+    /// End the refresh. What it has replaced stays so.
+    CancelRefresh { group: ScalingGroupId },
+    /// Count a refresh's new member, which has warmed up and passes its checks.
+    Accept { group: ScalingGroupId, vm: VmId },
+    /// Work like `Remove`, but keep the machines.
+    Release { group: ScalingGroupId, vms: Vec<VmId>, shrink: bool },
+}
+
+impl ScalingGroupCommand {
+    pub(crate) fn is_of_level_3(&self) -> bool {
+        match self {
+            Self::Create { settings: it, .. } | Self::Set { change: it, .. } => {
+                it.refresh_bounds.is_some() || it.lifetime_millis.is_some() || !it.suspended.is_empty()
+            }
+            Self::Refresh { .. } | Self::CancelRefresh { .. } | Self::Accept { .. } | Self::Release { .. } => true,
+            Self::Remove { .. }
+            | Self::Delete { .. }
+            | Self::Tend { .. }
+            | Self::Resize { .. }
+            | Self::Replace { .. } => false,
+        }
+    }
 }

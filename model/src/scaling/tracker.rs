@@ -54,6 +54,7 @@ mod tests {
 
     fn group(size: u32, change: impl FnOnce(&mut CpuPolicy)) -> ScalingGroup {
         let member = GroupMember {
+            on_trial: false,
             template: 1.into(),
             version: 1,
             network: 1.into(),

@@ -23,6 +23,18 @@ pub(crate) enum Upkeep {
     Launch,
     /// The group was deleted, and has no member left.
     End,
+    /// Members have reached their lifetime: a refresh begins.
+    Expire,
+    /// The refresh pauses.
+    Checkpoint,
+    EndRefresh(crate::ActivityEnd),
+}
+
+impl ScalingGroup {
+    pub(super) fn may_launch(&self, now: Timestamp) -> bool {
+        let has_waited = |failure: &LaunchFailure| now.millis_since(failure.at) >= LaunchFailure::PAUSE_MILLIS;
+        self.does("launch") && self.halted().is_none() && self.failure.as_ref().is_none_or(has_waited)
+    }
 }
 
 impl State {
@@ -37,6 +49,9 @@ impl State {
         if row.deleting {
             return row.members.is_empty().then_some(Upkeep::End);
         }
+        if let Some(refresh) = row.refresh() {
+            return self.step_of_refresh(row, refresh, now);
+        }
         let (placed, astray): (Vec<_>, Vec<_>) =
             row.members.iter().filter(|(_, member)| member.stage.stays()).partition(|(_, it)| row.has_place_for(it));
         let desired = row.desired as usize;
@@ -44,9 +59,9 @@ impl State {
         let serving = placed.iter().filter(|(_, member)| member.stage == MemberStage::InService).count();
         let spare = if serving + astray.len() > desired { first_to_go(row, &astray) } else { None };
         let spare = spare.or_else(|| if placed.len() > desired { first_to_go(row, &placed) } else { None });
-        let has_waited = |failure: &LaunchFailure| now.millis_since(failure.at) >= LaunchFailure::PAUSE_MILLIS;
-        let may_launch = row.halted().is_none() && row.failure.as_ref().is_none_or(has_waited);
-        spare.map(Upkeep::Retire).or((placed.len() < desired && may_launch).then_some(Upkeep::Launch))
+        let launch = (placed.len() < desired && row.may_launch(now)).then_some(Upkeep::Launch);
+        let resize = spare.filter(|_| row.does("delete")).map(Upkeep::Retire).or(launch);
+        resize.or_else(|| row.expired(now).next().map(|_| Upkeep::Expire))
     }
 
     fn step_of_member(&self, row: &ScalingGroup, id: VmId, member: &GroupMember) -> Option<Upkeep> {
@@ -59,7 +74,7 @@ impl State {
             }
             (_, None) => Some(Upkeep::Drop(id, "it was deleted".into())),
             (stage, Some(vm)) => match self.defect_of(vm) {
-                Some(why) => Some(Upkeep::Drop(id, why)),
+                Some(why) => (row.replaces() || stage == MemberStage::Launching).then_some(Upkeep::Drop(id, why)),
                 None => (stage == MemberStage::Launching && vm.keeps_running()).then_some(Upkeep::Serve(id)),
             },
         }

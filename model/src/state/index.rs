@@ -26,6 +26,7 @@ pub struct Index {
     pub(crate) names: BTreeMap<(Noun, TenantId, String), u64>,
     /// The same rows in order of id, for counts and pages.
     pub(crate) ids: BTreeMap<(Noun, TenantId), BTreeSet<u64>>,
+    pub(crate) vm_counts: BTreeMap<(TenantId, crate::Status), u64>,
     pub(crate) floating_ips: BTreeMap<Ipv4Addr, FloatingIpId>,
     pub(crate) floating_by_vm: BTreeMap<VmId, FloatingIpId>,
     pub(crate) floating_by_network: BTreeMap<NetworkId, FloatingIpId>,

@@ -105,10 +105,27 @@ impl State {
         let old = self.labels.get(&thing).cloned().unwrap_or_else(|| Labels { tenant, ..Labels::default() });
         let new = old.changed(change);
         self.drop_labels(&thing);
+        // A guest's metadata has its labels, and the device names of its volumes.
+        let vm = match thing.noun {
+            Noun::Vm => Some(crate::VmId(thing.id)),
+            Noun::Volume => self.volumes.get(&crate::VolumeId(thing.id)).and_then(crate::Volume::vm),
+            _ => None,
+        };
+        let told = vm.and_then(|vm| self.vms.get(&vm));
+        self.woken.extend(told.into_iter().flat_map(crate::Vm::hosts));
         if !new.is_empty() {
             self.index.labels.add(&thing, &new);
             self.labels.put(thing, new);
         }
+    }
+
+    pub fn hidden_label(&self, thing: &Thing, key: &str) -> Option<&str> {
+        self.labels_of(thing)?.values.get(&format!("{}{key}", Labels::HIDDEN)).map(String::as_str)
+    }
+
+    /// Returns whether a hidden label that has an effect is in force.
+    pub(crate) fn has_option(&self, vm: &crate::Vm, key: &str) -> bool {
+        self.knows(crate::level::STACKS) && self.hidden_label(&Thing::of(vm), key) == Some("true")
     }
 
     pub(crate) fn drop_labels(&mut self, thing: &Thing) {

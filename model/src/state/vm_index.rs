@@ -18,17 +18,32 @@ fn is_in_the_same_places(one: &Vm, other: &Vm) -> bool {
     plain(one) == plain(other) && one.nics == other.nics
 }
 
+impl crate::State {
+    /// Counts the machines of one tenant, or of all, by their status.
+    pub fn vm_counts(&self, tenant: Option<crate::TenantId>) -> std::collections::BTreeMap<crate::Status, u64> {
+        let mut sums = std::collections::BTreeMap::new();
+        for ((_, status), count) in
+            self.index.vm_counts.iter().filter(|((owner, _), _)| tenant.is_none_or(|it| it == *owner))
+        {
+            *sums.entry(*status).or_default() += count;
+        }
+        sums
+    }
+}
+
 impl Index {
     pub(super) fn add_vm(&mut self, vm: &Vm) {
         self.add_holdings(vm);
         self.add_places(vm);
         self.add_waits(vm);
+        self.count(vm, 1);
     }
 
     pub(super) fn remove_vm(&mut self, vm: &Vm) {
         self.remove_holdings(vm);
         self.remove_places(vm);
         self.remove_waits(vm);
+        self.count(vm, -1);
     }
 
     pub(super) fn replace_vm(&mut self, old: &Vm, new: &Vm) {
@@ -42,6 +57,19 @@ impl Index {
         }
         self.remove_waits(old);
         self.add_waits(new);
+        self.count(new, 1);
+        self.count(old, -1);
+    }
+
+    fn count(&mut self, vm: &Vm, change: i64) {
+        if !vm.ghost {
+            let key = (vm.tenant, vm.status());
+            let count = self.vm_counts.entry(key).or_default();
+            *count = count.saturating_add_signed(change);
+            if *count == 0 {
+                self.vm_counts.remove(&key);
+            }
+        }
     }
 
     fn add_holdings(&mut self, vm: &Vm) {

@@ -65,6 +65,10 @@ pub fn name(command: &Command) -> &'static str {
             G::Tend { .. } => "scaling-group.tend",
             G::Resize { .. } => "scaling-group.resize",
             G::Replace { .. } => "scaling-group.replace",
+            G::Refresh { .. } => "scaling-group.refresh",
+            G::CancelRefresh { .. } => "scaling-group.cancel-refresh",
+            G::Accept { .. } => "scaling-group.accept",
+            G::Release { .. } => "scaling-group.release",
         },
         older => panic!("{older:?} is named in names.rs"),
     }
@@ -203,7 +207,7 @@ fn of_balancing() -> Vec<Command> {
             labels: change(),
         }),
         Command::Balancer(B::StopListening { balancer, number: 1 }),
-        Command::Balancer(B::Configure { balancer, protected: Some(true), groups: Some(groups) }),
+        Command::Balancer(B::Configure { balancer, protected: Some(true), groups: Some(groups), subnets: vec![] }),
     ]
 }
 
@@ -281,4 +285,16 @@ pub fn add(state: &mut State) {
         .unwrap();
     done(state, Command::Vm(VmCommand::Delete { vm: clone, force: false }));
     done(state, Command::Image(ImageCommand::Create { vm, name: String::new(), stop_grace_millis: None }));
+}
+
+pub fn refreshes() -> [Command; 4] {
+    use ScalingGroupCommand as G;
+    let (group, options) = (ScalingGroupId(1), model::RefreshOptions { checkpoints: vec![50], ..Default::default() });
+    [
+        G::Refresh { group, options },
+        G::CancelRefresh { group },
+        G::Accept { group, vm: VmId(1) },
+        G::Release { group, vms: vec![VmId(1)], shrink: true },
+    ]
+    .map(Command::ScalingGroup)
 }

@@ -128,7 +128,12 @@ fn unattended() -> impl Iterator<Item = Command> {
         OffsiteCommand::Restore { config: config(), point: Timestamp(5) },
         OffsiteCommand::Note { url: name(), news: OffsiteNews::Rehearse(ImageId(1)) },
     ];
-    alerts.map(Command::Alert).into_iter().chain(upkeep.map(Command::Upkeep)).chain(offsite.map(Command::Offsite))
+    alerts
+        .map(Command::Alert)
+        .into_iter()
+        .chain(upkeep.map(Command::Upkeep))
+        .chain(offsite.map(Command::Offsite))
+        .chain(super::automation::refreshes())
 }
 
 fn entry(i: u64, command: Command) -> Entry {

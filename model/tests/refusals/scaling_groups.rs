@@ -159,3 +159,112 @@ fn the_autoscaler_changes_only_what_it_has_seen_and_is_asked_to() {
     cloud.tend_for(1);
     assert_eq!(cloud.stages(), "2 deleting, 3 launching, 4 launching");
 }
+
+impl Cloud {
+    /// Has members in service, and a second version of their template.
+    fn before_refresh(desired: u32) -> Self {
+        let mut cloud = Self::with_scaling_group(desired);
+        cloud.done(Command::Cloud(CloudCommand::RaiseLevel { level: level::STACKS }));
+        let version =
+            LaunchTemplateCommand::AddVersion { template: TEMPLATE, description: String::new(), machine: machine() };
+        cloud.done(Command::LaunchTemplate(version));
+        cloud.roll(3, true);
+        cloud
+    }
+
+    fn begin_refresh(&mut self, change: impl FnOnce(&mut RefreshOptions)) -> Applied {
+        let template = Some((TEMPLATE, VersionChoice::Latest));
+        let mut options = RefreshOptions { template, limit_millis: 30_000, ..Default::default() };
+        change(&mut options);
+        self.apply(Command::ScalingGroup(ScalingGroupCommand::Refresh { group: GROUP, options }))
+    }
+
+    /// Plays hosts and the leader. Returns the fewest members that served, and the most that stayed.
+    fn roll(&mut self, rounds: usize, new_ones_pass: bool) -> (usize, usize) {
+        let (mut least, mut most) = (usize::MAX, 0);
+        for _ in 0..rounds {
+            self.tend_for(1);
+            let members = self.scaling_group().members.clone();
+            least = least.min(members.values().filter(|it| it.stage == MemberStage::InService && !it.on_trial).count());
+            most = most.max(members.values().filter(|it| it.stage.stays()).count());
+            for (vm, member) in members {
+                match member.stage {
+                    MemberStage::Launching => self.member_is(vm.0, Phase::Running),
+                    MemberStage::Deleting => self.member_is(vm.0, Phase::Absent),
+                    MemberStage::InService if member.on_trial && new_ones_pass => {
+                        self.done(Command::ScalingGroup(ScalingGroupCommand::Accept { group: GROUP, vm }));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        (least, most)
+    }
+
+    fn refreshed(&self) -> (Vec<u64>, Option<ActivityEnd>) {
+        let row = self.scaling_group();
+        (row.members.values().map(|it| it.version).collect(), row.refreshes.last().unwrap().end.clone().map(|it| it.1))
+    }
+}
+
+#[test]
+fn a_refresh_keeps_its_bounds() {
+    for (desired, min_percent, max_percent, seen) in [
+        (0, 100, 100, (0, 0)),
+        (1, 90, 100, (1, 2)),
+        (2, 100, 100, (2, 3)),
+        (2, 50, 100, (1, 2)),
+        (2, 100, 200, (2, 4)),
+        (2, 0, 100, (0, 2)),
+    ] {
+        let mut cloud = Cloud::before_refresh(desired);
+        cloud.begin_refresh(|it| it.bounds = RefreshBounds { min_percent, max_percent }).unwrap();
+        assert!(cloud.begin_refresh(|_| {}).is_err(), "one at a time");
+        assert_eq!(cloud.roll(20, true), seen, "{desired} at {min_percent} to {max_percent}");
+        assert_eq!(cloud.refreshed(), (vec![2; desired as usize], Some(ActivityEnd::Done)));
+        assert_eq!(cloud.scaling_group().version, VersionChoice::Latest);
+    }
+}
+
+#[test]
+fn the_old_members_outlast_each_early_end_of_a_refresh() {
+    let ends: [fn(&mut Cloud); 4] = [
+        |_| {},
+        |cloud| cloud.member_is(4, Phase::Stopped),
+        |cloud| _ = cloud.apply(Command::ScalingGroup(ScalingGroupCommand::CancelRefresh { group: GROUP })),
+        |cloud| {
+            _ = cloud.set_scaling_group(ScalingChange { version: Some(VersionChoice::Number(1)), ..Default::default() })
+        },
+    ];
+    for (end, told) in ends.into_iter().zip(["did not pass", "it was stopped", "Cancelled", "Cancelled"]) {
+        let mut cloud = Cloud::before_refresh(2);
+        cloud.begin_refresh(|_| {}).unwrap();
+        cloud.roll(3, false);
+        end(&mut cloud);
+        assert_eq!((cloud.roll(40, false).0, &*cloud.stages()), (2, "2 in-service, 3 in-service"));
+        assert!(format!("{:?}", cloud.refreshed()).contains(told), "{:?}", cloud.refreshed());
+        assert_ne!(cloud.scaling_group().version, VersionChoice::Latest);
+    }
+}
+
+#[test]
+fn a_refresh_pauses_at_checkpoints_and_skips_what_matches() {
+    let mut cloud = Cloud::before_refresh(2);
+    cloud.begin_refresh(|it| (it.checkpoints, it.pause_millis) = (vec![50, 100], 40_000)).unwrap();
+    cloud.roll(20, true);
+    assert_eq!(cloud.refreshed(), (vec![1, 2], None));
+    cloud.roll(40, true);
+    cloud.begin_refresh(|it| it.skips_matching = true).unwrap();
+    cloud.roll(3, true);
+    assert_eq!((&*cloud.stages(), cloud.refreshed().1), ("4 in-service, 5 in-service", Some(ActivityEnd::Done)));
+}
+
+#[test]
+fn a_member_is_replaced_at_its_lifetime_unless_it_is_protected() {
+    let mut cloud = Cloud::before_refresh(2);
+    let (lifetime_millis, protected) = (Some(3_600_000), [(VmId(2), true)].into());
+    cloud.set_scaling_group(ScalingChange { lifetime_millis, protected, ..Default::default() }).unwrap();
+    assert_eq!(cloud.roll(5, true), (2, 2));
+    cloud.index += 3600;
+    assert_eq!((cloud.roll(20, true), &*cloud.stages()), ((2, 3), "2 in-service, 4 in-service"));
+}

@@ -106,6 +106,11 @@ fn a_public_load_balancer_without_a_group_reaches_only_targets_that_let_everybod
     cloud.done(Command::SecurityGroup(SecurityGroupCommand::Create { tenant: TENANT, name: "default".into(), rules }));
     assert_eq!(told(&cloud), ["[80] {10.0.0.2:80: 1}", "[2222] {}"]);
     let groups = Some(vec![SecurityGroupId(1)]);
-    cloud.done(Command::Balancer(BalancerCommand::Configure { balancer: LB, protected: None, groups }));
+    cloud.done(Command::Balancer(BalancerCommand::Configure {
+        balancer: LB,
+        protected: None,
+        groups,
+        subnets: vec![],
+    }));
     assert_eq!(told(&cloud)[1], "[2222] {10.0.0.2:22: 1}");
 }

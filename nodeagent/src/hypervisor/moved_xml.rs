@@ -182,6 +182,7 @@ mod tests {
             password_hash: String::new(),
             base_parts: Default::default(),
             seed_revision: 0,
+            links_devices: false,
             hardware: model::Hardware { kind: model::HardwareKind::Windows, peripherals: true, ..Default::default() },
             disk_limit: Default::default(),
             volumes: vec![],

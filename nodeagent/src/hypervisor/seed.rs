@@ -97,11 +97,20 @@ fn user_data(spec: &GuestSpec) -> Vec<u8> {
     }
 }
 
-/// Sets root's password, in the form that cloud-init reads since 22.3.
+/// Sets root's password, in the form that cloud-init reads since 22.3, and links the names of devices.
 fn vendor_data(spec: &GuestSpec) -> Option<String> {
     let user = format!("{{name: root, type: hash, password: {}}}", text(&spec.password_hash));
-    (!spec.password_hash.is_empty())
-        .then(|| format!("#cloud-config\nchpasswd:\n  expire: false\n  users:\n  - {user}\n"))
+    let password = (!spec.password_hash.is_empty())
+        .then(|| format!("#cloud-config\nchpasswd:\n  expire: false\n  users:\n  - {user}\n"));
+    if !spec.links_devices {
+        return password;
+    }
+    // A boot hook runs before disks are formatted, and no key of the owner's user data replaces it.
+    let hook = format!("#cloud-boothook\n{}", include_str!("seed/link_devices.py"));
+    Some(match password {
+        Some(password) => format!("#cloud-config-archive\n{}\n", texts(&[hook, password])),
+        None => hook,
+    })
 }
 
 /// Names the cards in their order, and has each ask by DHCP. Without it, cloud-init sets up one card only.
@@ -183,6 +192,7 @@ mod tests {
             disks: Default::default(),
             base_parts: Default::default(),
             seed_revision: 0,
+            links_devices: false,
             hardware: Default::default(),
             disk_limit: Default::default(),
             volumes: vec![],

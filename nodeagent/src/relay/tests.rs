@@ -35,6 +35,7 @@ pub fn spec() -> GuestSpec {
         disks: Default::default(),
         base_parts: Default::default(),
         seed_revision: 0,
+        links_devices: false,
         hardware: Default::default(),
         disk_limit: Default::default(),
         volumes: vec![],

@@ -82,7 +82,7 @@ assert made | CHECK == made and (made["Port"], made["VpcId"], made["LoadBalancer
 assert new_group("Web", **CHECK) == made == elb.describe_target_groups(TargetGroupArns=[web])["TargetGroups"][0]
 with refused("DuplicateTargetGroupName"):
     new_group("Web")
-for wrong in ({"Protocol": "HTTP"}, {"TargetType": "ip"}, {"HealthCheckProtocol": "HTTPS"}, {"HealthCheckEnabled": False}):
+for wrong in ({"Protocol": "HTTP"}, {"TargetType": "lambda"}, {"HealthCheckProtocol": "HTTPS"}, {"HealthCheckEnabled": False}):
     with refused(INVALID, next(iter(wrong))):
         new_group("other", **wrong)
 with refused(CONFIGURATION):

@@ -1,8 +1,10 @@
 """What the checks share. They run under `tests/aws/in-tenant`."""
 
+import hashlib
 import json
 import os
 import subprocess
+import tempfile
 import time
 import uuid
 from contextlib import contextmanager
@@ -83,3 +85,15 @@ def trefoil(*words, operator=False):
 def session_of(key):
     """Returns a boto3 session for the JSON of `access-key create`."""
     return boto3.Session(key["access_key_id"], key["secret_access_key"])
+
+
+def import_as_vendors(system, name, *more, operator=False):
+    """Imports a small disk as the catalogue's Debian 13 or Ubuntu 24.04, from a mirror in a folder. Returns its AMI's id."""
+    (entry,) = [it for it in trefoil("image", "catalogue")["images"] if it["name"] == system]
+    with tempfile.TemporaryDirectory() as mirror:
+        disk, sums = (Path(mirror, entry[key].removeprefix("https://")) for key in ("url", "checksums"))
+        disk.parent.mkdir(parents=True)
+        disk.write_bytes((name.encode().ljust(510, b"\0") + b"\x55\xaa").ljust(1 << 20, b"\0"))
+        sums.write_text(f"{hashlib.sha256(disk.read_bytes()).hexdigest()}  {disk.name}\n")
+        made = trefoil("image", "import", system, "--name", name, "--mirror", mirror, "--min-memory", "1M", *more, operator=operator)
+    return image()[:-12] + made["id"].removeprefix("img-").zfill(12)

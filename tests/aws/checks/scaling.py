@@ -105,7 +105,7 @@ def check_creation(template, subnets, targets):
         ({"VPCZoneIdentifier": "subnet-0123456789abcdef0"}, "subnet"),
         ({"LaunchTemplate": {"LaunchTemplateName": "none"}}, "none"),
         ({"LoadBalancerNames": ["old"]}, "LoadBalancerNames"),
-        ({"MaxInstanceLifetime": 86400}, "MaxInstanceLifetime"),
+        ({"MaxInstanceLifetime": 60}, "lifetime"),
         ({"TerminationPolicies": ["AllocationStrategy"]}, "TerminationPolicies"),
     ]:
         with refused(INVALID, saying):

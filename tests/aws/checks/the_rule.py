@@ -37,10 +37,11 @@ ABOUT_NOTHING = {
     "IncludeUnsupportedInRegion": "there is one region",
     "LifecycleHookNames": "there are no hooks to list",
     "Metrics": "no metric is collected, so each is disabled",
-    "ResolveAlias": "a template holds an image's id, never an alias",
     "SkipZonalShiftValidation": "there are no zonal shifts",
+    "WaitForTransitioningInstances": "a refresh ends at once",
     "WithDecryption": "no parameter is encrypted",
 }
+ALWAYS_EMPTY = ["DescribeLaunchConfigurations", "DescribeNotificationConfigurations", "DescribeScheduledActions"]
 ENUM_VALUES_TRIED = 8
 
 
@@ -100,7 +101,7 @@ def is_named(action, path):
 
 
 def verdict(client, action, shape, request, usual, path, scalar):
-    if path[0] in ABOUT_NOTHING:
+    if path[0] in ABOUT_NOTHING or action in ALWAYS_EMPTY:
         return "about what does not exist"
     if path[0] in SHARED:
         wrong = answer(client, action, request | {path[0]: SHARED[path[0]]})
@@ -132,13 +133,17 @@ verdicts, faults, actions = collections.Counter(), [], 0
 for file in sorted(TESTS.parent.parent.glob("aws/models/*.json")):
     service = {"elb": "elbv2"}.get(file.stem, file.stem)
     client = session.client(service, config=Config(parameter_validation=False))
-    for action in json.loads(file.read_text())["actions"]:
+    for action, known in json.loads(file.read_text())["actions"].items():
         actions += 1
         shape = client.meta.service_model.operation_model(action).input_shape
         request = least("", shape) | REQUESTS.get(f"{service}:{action}", REQUESTS.get(action, {}))
         if isinstance(usual := answer(client, action, request), ClientError):
             fault(f"{action}: specimens.py has no valid request: {usual}")
             continue
+        for name in known.get("filters", []):
+            asked = {"Filter" if "Filter" in shape.members else "Filters": [{"Name": name, "Values": ["other"]}]}
+            if isinstance(answer(client, action, request | asked), ClientError):
+                fault(f"{action} refuses the filter {name}")
         found = {}
         for path, scalar in parameters(shape):
             if path != ("DryRun",):

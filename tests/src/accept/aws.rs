@@ -49,6 +49,11 @@ pub fn lines() -> Vec<Line> {
             simulated("tofu", "python holdings.py stack/cycle.sh")
         ),
         line!(
+            "OpenTofu: a vendor's image is found, and a second one rolled out",
+            "each plan is empty; nothing is left",
+            simulated("tofu", "python holdings.py python stack/rollout.py stack/public")
+        ),
+        line!(
             "Retries: the leader is killed every 10 s, and the first reply to each change is lost",
             "the stack applies, and nothing exists twice",
             simulated("tofu", "python retries.py")
@@ -84,7 +89,17 @@ pub fn lines() -> Vec<Line> {
             "two listeners reach two groups; a server without a rule gets nothing; a terminated member is replaced",
             guests("balancer")
         ),
-        line!("Guests: Packer builds over SSH", "its image boots", baked_image()),
+        line!("Guests: Packer builds over SSH", "its image boots", with_debian("packer", "baked_image")),
+        line!(
+            "Guests: a refresh behind a balancer, and one with a broken image",
+            "no request fails; the old members serve on",
+            guests("rollout")
+        ),
+        line!(
+            "Guests: device names and metadata in Debian",
+            "user data finds /dev/xvdf; each value is as described",
+            with_debian("boto3", "inside")
+        ),
         line!(
             "Cost: the crate `aws` in a first build",
             "under a tenth of the time",
@@ -131,12 +146,12 @@ fn guests(check: &str) -> Seen {
     obstacle().map_or_else(|| with_client("boto3", || run(&mut on_real_hosts(check)?)), Seen::Skipped)
 }
 
-fn baked_image() -> Seen {
+fn with_debian(client: &str, check: &str) -> Seen {
     let attempt = || {
         let debian = run(Command::new(format!("{SCRIPTS}/../../image/debian.sh")).arg("bookworm"))?;
-        run(on_real_hosts("baked_image")?.env("LAB_DEBIAN_FILE", debian))
+        run(on_real_hosts(check)?.env("LAB_DEBIAN_FILE", debian))
     };
-    obstacle().map_or_else(|| with_client("packer", attempt), Seen::Skipped)
+    obstacle().map_or_else(|| with_client(client, attempt), Seen::Skipped)
 }
 
 /// Prepares a check of `tests/aws/guests`. These share one cloud and its guests.

@@ -21,11 +21,13 @@ mod pages;
 mod sign_on;
 mod tasks;
 mod volumes;
+mod ways;
 
 pub use afternoon::first_afternoon;
 pub use operator::operator_tasks;
 pub use tasks::twelve_tasks;
 pub use volumes::volume_tasks;
+pub use ways::short_ways;
 
 const MACHINE: &str = "--image debian-13 --flavor tiny --network blue";
 const NO_BROWSER: &str = "the packages chromium and chromium-driver are not installed";
@@ -53,8 +55,13 @@ pub fn lines() -> Vec<Line> {
             attempt: || async { operator_tasks() }.boxed_local(),
         },
         Line {
+            what: "The web console at 1280×800",
+            bar: "the menu, a first graph and the price are in view; at most 2 clicks to the busiest machine, a group's rules and a cure",
+            attempt: || async { short_ways() }.boxed_local(),
+        },
+        Line {
             what: "The web console with 20,000 machines",
-            bar: "a page p99 at most 50 ms and 100 KB; a change is seen in 300 ms (median); live again 5 s after its controller is killed",
+            bar: "a page p99 at most 50 ms and 100 KB, a sorted one twice as long; a change is seen in 300 ms (median); live again 5 s after its controller is killed",
             attempt: || async { large_cloud() }.boxed_local(),
         },
         Line {
@@ -135,15 +142,22 @@ fn large_cloud() -> Seen {
         up.typed(&format!("vm create many{batch} {} --count 1000 --no-wait", MACHINE.replace("tiny", "vast")));
     }
     desk.sign_in(&token);
-    browser.keys("searchbox", "Find a machine", &format!("y19-999{ENTER}"));
+    browser.keys("searchbox", "Search", &format!("y19-999{ENTER}"));
     browser.sees("many19-999");
-    let mut curl = Command::new("curl");
-    curl.args(["-sf", "--noproxy", "*", "--oauth2-bearer", &token, "-w", "%{stderr}%{time_total}\n"]);
-    let pages = curl.arg(format!("{}/vms?after=vm-[1-19000:38]", desk.address)).output().expect("curl runs");
-    assert!(pages.status.success());
-    let times: Vec<f64> =
-        String::from_utf8_lossy(&pages.stderr).lines().map(|line| line.parse().expect("seconds")).collect();
-    let (kilobytes, page) = (pages.stdout.len() / times.len() / 1000, 1000.0 * percentile(times, 99));
+    let fetch = |query: &str| {
+        let mut curl = Command::new("curl");
+        curl.args(["-sf", "--noproxy", "*", "--oauth2-bearer", &token, "-w", "%{stderr}%{time_total}\n"]);
+        let pages = curl.arg(format!("{}/vms?{query}", desk.address)).output().expect("curl runs");
+        assert!(pages.status.success());
+        let times: Vec<f64> =
+            String::from_utf8_lossy(&pages.stderr).lines().map(|line| line.parse().expect("seconds")).collect();
+        (pages.stdout.len() / times.len() / 1000, times)
+    };
+    let (kilobytes, times) = fetch("after=vm-[1-19000:38]");
+    let page = 1000.0 * percentile(times, 99);
+    let [plain, by_name, by_cpu] =
+        ["", "name", "-cpu"].map(|sort| percentile(fetch(&format!("sort={sort}&round=[1-200]")).1, 50));
+    let (by_name, by_cpu) = (by_name / plain, by_cpu / plain);
 
     browser.click("link", "Machines");
     let seen_after = |round: u32| {
@@ -163,9 +177,10 @@ fn large_cloud() -> Seen {
     up.typed("vm set vm-1 --name survivor");
     browser.sees("survivor");
     let again = killed.elapsed().as_secs_f64();
-    let seen =
-        format!("a page {page:.1} ms and {kilobytes} KB; a change {change:.0} ms; live again after {again:.1} s");
-    if page <= 50.0 && kilobytes <= 100 && change <= 300.0 && again <= 5.0 {
+    let seen = format!(
+        "a page {page:.1} ms and {kilobytes} KB; by name {by_name:.1} and by CPU {by_cpu:.1} times that; a change {change:.0} ms; live again after {again:.1} s"
+    );
+    if page <= 50.0 && by_name.max(by_cpu) <= 2.0 && kilobytes <= 100 && change <= 300.0 && again <= 5.0 {
         Seen::Reached(seen)
     } else {
         Seen::Missed(seen)

@@ -19,6 +19,11 @@ pub fn of_definition(root: &Command) -> Vec<String> {
     lines
 }
 
+fn lists_commands(heading: &str) -> bool {
+    let groups = api::groups::GROUPS.iter().chain(&api::groups::OF_VM);
+    groups.map(|it| it.heading).chain(["Commands"]).any(|it| heading.strip_suffix(':') == Some(it))
+}
+
 fn read_help(program: &Path, path: &[&str], lines: &mut Vec<String>) {
     // With so many columns no line of the help is wrapped.
     let help = process::Command::new(program).args(path).arg("-h").env("COLUMNS", "10000").output();
@@ -32,7 +37,7 @@ fn read_help(program: &Path, path: &[&str], lines: &mut Vec<String>) {
         match heading {
             _ if name == "Usage:" => lines.push(command_line(path, needed_by_usage(line))),
             _ if line.ends_with(':') && !line.starts_with(' ') => heading = line,
-            "Commands:" if is_entry && name != "help" => {
+            _ if is_entry && name != "help" && lists_commands(heading) => {
                 read_help(program, &[path, &[name]].concat(), lines);
                 // An alias has the arguments of its command, so only its own line is kept.
                 for alias in [in_help(line, "alias"), in_help(line, "aliases")].concat() {

@@ -1,9 +1,9 @@
 //! Reads and changes the attributes of instances.
 
-use api::labels::{Edits, Labeled, thing};
+use api::labels::{ENDS_WITH_SHUTDOWN, Edits, IN_METADATA, Labeled, thing};
 
 use super::{
-    described::{self, CPU_CREDITS, EBS_OPTIMIZED, MONITORING},
+    described::{self, CPU_CREDITS, EBS_OPTIMIZED, MONITORING, NO_API_STOP},
     is_terminated, must_be, must_be_alive, named, run, stored_flag, take_one, take_some,
 };
 use crate::{
@@ -17,15 +17,18 @@ const DESCRIBED: &str = "instanceType, userData, disableApiTermination, groupSet
     enclaveOptions, productCodes, kernel or ramdisk";
 
 /// The attributes that have one value for all instances, with the member that holds it.
-const FIXED: [(&str, &str, &str); 5] = [
-    ("SourceDestCheck", "Value", "true"),
-    ("InstanceInitiatedShutdownBehavior", "Value", "stop"),
-    ("DisableApiStop", "Value", "false"),
-    ("EnaSupport", "Value", "true"),
-    ("EnclaveOptions", "Enabled", "false"),
+const FIXED: [(&str, &str, &str); 3] =
+    [("SourceDestCheck", "Value", "true"), ("EnaSupport", "Value", "true"), ("EnclaveOptions", "Enabled", "false")];
+const CHANGEABLE: [&str; 8] = [
+    "InstanceType",
+    "UserData",
+    "DisableApiTermination",
+    "Groups",
+    "BlockDeviceMappings",
+    "EbsOptimized",
+    "DisableApiStop",
+    "InstanceInitiatedShutdownBehavior",
 ];
-const CHANGEABLE: [&str; 6] =
-    ["InstanceType", "UserData", "DisableApiTermination", "Groups", "BlockDeviceMappings", "EbsOptimized"];
 
 pub(super) async fn describe_attribute(cx: &Call) -> Answer {
     let (attribute, vm) = (cx.required("Attribute")?, take_one(cx).await?);
@@ -39,8 +42,11 @@ pub(super) async fn describe_attribute(cx: &Call) -> Answer {
         "rootDeviceName" => ("RootDeviceName", value(volumes::ROOT_DEVICE.into())),
         "ebsOptimized" => ("EbsOptimized", value(stored_flag(&vm, EBS_OPTIMIZED).into())),
         "sourceDestCheck" => ("SourceDestCheck", value(true.into())),
-        "instanceInitiatedShutdownBehavior" => ("InstanceInitiatedShutdownBehavior", value("stop".into())),
-        "disableApiStop" => ("DisableApiStop", value(false.into())),
+        "instanceInitiatedShutdownBehavior" => (
+            "InstanceInitiatedShutdownBehavior",
+            value(if stored_flag(&vm, ENDS_WITH_SHUTDOWN) { "terminate" } else { "stop" }.into()),
+        ),
+        "disableApiStop" => ("DisableApiStop", value(stored_flag(&vm, NO_API_STOP).into())),
         "enaSupport" => ("EnaSupport", value(true.into())),
         "sriovNetSupport" => ("SriovNetSupport", json!({})),
         "enclaveOptions" => ("EnclaveOptions", json!({ "Enabled": false })),
@@ -99,7 +105,12 @@ pub(super) async fn modify_attribute(cx: &Call) -> Answer {
         }
         "Groups" => return interfaces::set_groups(cx, &vm).await,
         "BlockDeviceMappings" => return set_deletions(cx, &vm).await,
-        "EbsOptimized" => return store(cx, &[vm], EBS_OPTIMIZED, &flag()?.to_string()).await.map(|()| json!({})),
+        "EbsOptimized" => return store(cx, &[vm], EBS_OPTIMIZED, flag()?).await,
+        "DisableApiStop" => return store(cx, &[vm], NO_API_STOP, flag()?).await,
+        "InstanceInitiatedShutdownBehavior" => {
+            let value = asked.choice("Value", "stop|terminate")?.ok_or_else(|| Error::missing("Value"))?;
+            return store(cx, &[vm], ENDS_WITH_SHUTDOWN, value == "terminate").await;
+        }
         _ => {
             FIXED.iter().try_for_each(|(name, member, value)| params.within(name).only(member, value))?;
             return Ok(json!({}));
@@ -111,7 +122,14 @@ pub(super) async fn modify_attribute(cx: &Call) -> Answer {
 /// Returns the request's parameters, with `Attribute` and `Value` in the form that names the attribute as a member.
 fn attribute_params(cx: &Call) -> Result<Params> {
     let Some(attribute) = cx.text("Attribute") else { return Ok(Params::clone(cx)) };
-    let scalars = ["InstanceType", "UserData", "DisableApiTermination", "EbsOptimized"];
+    let scalars = [
+        "InstanceType",
+        "UserData",
+        "DisableApiTermination",
+        "EbsOptimized",
+        "DisableApiStop",
+        "InstanceInitiatedShutdownBehavior",
+    ];
     let mut members =
         scalars.map(|name| (name, "Value")).into_iter().chain(FIXED.map(|(name, member, _)| (name, member)));
     let has_own_member = |name: &str| {
@@ -174,14 +192,16 @@ async fn set_deletions(cx: &Call, vm: &proto::Vm) -> Answer {
 pub(super) async fn modify_metadata(cx: &Call) -> Answer {
     let vm = take_one(cx).await?;
     must_be_alive(cx, &vm)?;
+    let tags = cx.choice("InstanceMetadataTags", "disabled|enabled")?;
+    let edits =
+        tags.map(|it| flagged(Edits::default().on(&vm.id, ""), IN_METADATA, it == "enabled")).unwrap_or_default();
     let request = proto::SetVmOptionsRequest { tenant: cx.tenant(), vm: vm.id, ..take_metadata(cx)? };
-    let vm: proto::Vm = cx.change("SetVmOptions", request).await?;
+    let vm: proto::Vm = cx.change_labeled("SetVmOptions", request, &edits).await?;
     Ok(json!({ "InstanceId": cx.id(&INSTANCE, &vm.id), "InstanceMetadataOptions": described::metadata(&vm) }))
 }
 
 pub(super) fn take_metadata(params: &Params) -> Result<proto::SetVmOptionsRequest> {
     params.only("HttpProtocolIpv6", "disabled")?;
-    params.only("InstanceMetadataTags", "disabled")?;
     Ok(proto::SetVmOptionsRequest {
         metadata_off: params.choice("HttpEndpoint", "enabled|disabled")?.map(|it| it == "disabled"),
         tokens_optional: params.choice("HttpTokens", "required|optional")?.map(|it| it == "optional"),
@@ -200,7 +220,7 @@ pub(super) async fn unmonitor(cx: &Call) -> Answer {
 
 async fn set_monitoring(cx: &Call, is_on: bool) -> Answer {
     let rows = take_some(cx).await?;
-    store(cx, &rows, MONITORING, &is_on.to_string()).await?;
+    store(cx, &rows, MONITORING, is_on).await?;
     let row =
         |vm: &proto::Vm| json!({ "InstanceId": cx.id(&INSTANCE, &vm.id), "Monitoring": described::monitoring(is_on) });
     Ok(json!({ "InstanceMonitorings": rows.iter().map(row).collect::<Vec<_>>() }))
@@ -234,10 +254,14 @@ pub(super) async fn modify_credits(cx: &Call) -> Answer {
     Ok(json!({ "SuccessfulInstanceCreditSpecifications": done, "UnsuccessfulInstanceCreditSpecifications": [] }))
 }
 
-/// Stores one value with all these instances.
-async fn store(cx: &Call, rows: &[proto::Vm], key: &str, value: &str) -> Result<()> {
+/// Stores one flag with all these instances.
+async fn store(cx: &Call, rows: &[proto::Vm], key: &str, is_on: bool) -> Answer {
     rows.iter().try_for_each(|vm| must_be_alive(cx, vm))?;
-    let mut request = Edits::default().hidden(key, value).request(&cx.tenant());
+    let mut request = flagged(Edits::default(), key, is_on).request(&cx.tenant());
     request.things = rows.iter().map(|vm| thing(&vm.id, "")).collect();
-    cx.change::<proto::Done>("ChangeLabels", request).await.map(drop)
+    cx.change::<proto::Done>("ChangeLabels", request).await.map(|_| json!({}))
+}
+
+fn flagged(edits: Edits, key: &str, is_on: bool) -> Edits {
+    if is_on { edits.hidden(key, "true") } else { edits.unhide(key) }
 }

@@ -4,7 +4,7 @@ use api::labels::Labeled;
 
 use super::{RESERVATION, details, is_terminated, stored_flag};
 use crate::{
-    ec2::{interfaces, tags, volumes},
+    ec2::{interfaces, placement_groups, tags, volumes},
     prelude::*,
 };
 
@@ -15,6 +15,8 @@ pub(super) const EBS_OPTIMIZED: &str = "ebs-optimized";
 pub(super) const CPU_CREDITS: &str = "cpu-credits";
 pub(super) const CAPACITY_RESERVATION: &str = "capacity-reservation";
 pub(super) const NO_DNS_RECORD: &str = "no-dns-record";
+/// The key of the flag that refuses `StopInstances`.
+pub(super) const NO_API_STOP: &str = "no-api-stop";
 
 /// Returns the code and the name of an instance's state.
 pub(crate) fn state(vm: &proto::Vm) -> (u32, &'static str) {
@@ -55,7 +57,8 @@ pub(super) fn instance(cx: &Call, vm: &proto::Vm) -> Value {
         "StateReason": reason.as_ref().map(|(code, why)| json!({ "Code": code, "Message": format!("{code}: {why}") })),
         "StateTransitionReason": transition(vm),
         "Placement": {
-            "AvailabilityZone": cx.zone_name(&zone), "AvailabilityZoneId": cx.zone_id(&zone), "GroupName": "", "Tenancy": "default",
+            "AvailabilityZone": cx.zone_name(&zone), "AvailabilityZoneId": cx.zone_id(&zone), "Tenancy": "default",
+            "GroupName": vm.labels.hidden(placement_groups::NAME).unwrap_or_default(),
         },
         "VpcId": first("VpcId"),
         "SubnetId": first("SubnetId"),
@@ -122,7 +125,7 @@ pub(super) fn metadata(vm: &proto::Vm) -> Value {
         "HttpTokens": if options.tokens_optional { "optional" } else { "required" },
         "HttpPutResponseHopLimit": options.hop_limit.max(1),
         "HttpProtocolIpv6": "disabled",
-        "InstanceMetadataTags": "disabled",
+        "InstanceMetadataTags": if stored_flag(vm, api::labels::IN_METADATA) { "enabled" } else { "disabled" },
     })
 }
 

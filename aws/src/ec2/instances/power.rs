@@ -23,6 +23,15 @@ pub(super) async fn stop(cx: &Call) -> Answer {
 
 async fn set_power(cx: &Call, wanted: &str, grace_millis: u64) -> Result<Vec<Value>> {
     let (rows, mut changes) = (take_some(cx).await?, Vec::new());
+    if let Some(vm) =
+        rows.iter().find(|vm| wanted == "stopped" && super::stored_flag(vm, super::described::NO_API_STOP))
+    {
+        let why = format!(
+            "The instance '{}' may not be stopped. Set its attribute disableApiStop to false first.",
+            cx.id(&INSTANCE, &vm.id)
+        );
+        return Err(Error::new("OperationNotPermitted", why));
+    }
     match wanted {
         "running" => rows.iter().try_for_each(|vm| must_be(cx, vm, &["pending", "running", "stopped"]))?,
         _ => rows.iter().try_for_each(|vm| must_be_alive(cx, vm))?,

@@ -2,16 +2,24 @@
 
 use std::collections::BTreeSet;
 
-use api::{Noun, labels::Edits};
+use api::{
+    Noun,
+    labels::{ENDS_WITH_SHUTDOWN, Edits, IN_METADATA},
+};
 use base64::{Engine, prelude::BASE64_STANDARD};
 
 use super::{
     attributes::take_metadata,
-    described::{self, CAPACITY_RESERVATION, CLIENT_TOKEN, CPU_CREDITS, EBS_OPTIMIZED, MONITORING, NO_DNS_RECORD},
+    described::{
+        self, CAPACITY_RESERVATION, CLIENT_TOKEN, CPU_CREDITS, EBS_OPTIMIZED, MONITORING, NO_API_STOP, NO_DNS_RECORD,
+    },
     reservation,
 };
 use crate::{
-    ec2::{interfaces, launch_templates, security_groups, snapshots, subnets, tags, volumes, vpcs},
+    ec2::{
+        images, instance_types, interfaces, launch_templates, placement_groups, security_groups, snapshots, subnets,
+        tags, volumes, vpcs,
+    },
     prelude::*,
 };
 
@@ -22,10 +30,8 @@ const MOST_GIB: u64 = 65_536;
 const MOST_USER_DATA_BYTES: usize = api::seed::MAX_USER_DATA_BYTES;
 
 /// Parameters that are accepted only with the value that asks for nothing.
-const ONLY: [(&str, &str); 13] = [
+const ONLY: [(&str, &str); 11] = [
     ("Placement.Tenancy", "default"),
-    ("InstanceInitiatedShutdownBehavior", "stop"),
-    ("DisableApiStop", "false"),
     ("HibernationOptions.Configured", "false"),
     ("EnclaveOptions.Enabled", "false"),
     ("Ipv6AddressCount", "0"),
@@ -139,7 +145,7 @@ pub(crate) async fn order(cx: &Call, params: &Params) -> Result<(proto::CreateVm
         params.choice("MaintenanceOptions.AutoRecovery", "default|disabled")?.as_deref() == Some("disabled");
     let mut vm = proto::CreateVmRequest {
         tenant: cx.tenant(),
-        image: params.text("ImageId").map(|id| crate::ec2::images::to_launch(cx, &id)).transpose()?.unwrap_or_default(),
+        image: images::to_launch(cx, params.text("ImageId")).await?,
         flavor: params.text("InstanceType").unwrap_or_default(),
         key_pair: params.text("KeyName").unwrap_or_default(),
         no_ssh_keys: true,
@@ -162,7 +168,18 @@ pub(crate) async fn order(cx: &Call, params: &Params) -> Result<(proto::CreateVm
     ];
     let edits = tags::take(params, &tagged)?.and(take_stored(params)?).and(take_disks(cx, params, &mut vm)?);
     let of_card = take_card(cx, params, &mut vm).await?;
-    Ok((vm, edits.and(of_card)))
+    if let Some(cores) = params.integer("CpuOptions.CoreCount") {
+        let flavors = instance_types::flavors(cx).await?;
+        if !flavors.iter().any(|it| it.name == vm.flavor && it.vcpus == cores as u64) {
+            return Err(Error::unsupported(
+                &params.name("CpuOptions.CoreCount"),
+                cores,
+                "the vCPUs of the InstanceType",
+            ));
+        }
+    }
+    let of_group = placement_groups::take(cx, &params.within("Placement"), &mut vm).await?;
+    Ok((vm, edits.and(of_card).and(of_group)))
 }
 
 /// Takes user data, and returns it in plain base64.
@@ -180,7 +197,13 @@ pub(super) fn user_data(params: &Params, name: &str) -> Result<String> {
 
 fn take_stored(params: &Params) -> Result<Edits> {
     let when = |name: &str, value: bool| (params.flag(name) == Some(value)).then(|| "true".to_owned());
+    let is_second = |name: &str, allowed: &str| {
+        Ok::<_, Error>(params.choice(name, allowed)?.filter(|it| allowed.ends_with(it)).map(|_| "true".to_owned()))
+    };
     let stored = [
+        (NO_API_STOP, when("DisableApiStop", true)),
+        (ENDS_WITH_SHUTDOWN, is_second("InstanceInitiatedShutdownBehavior", "stop|terminate")?),
+        (IN_METADATA, is_second("MetadataOptions.InstanceMetadataTags", "disabled|enabled")?),
         (MONITORING, when("Monitoring.Enabled", true)),
         (EBS_OPTIMIZED, when("EbsOptimized", true)),
         (NO_DNS_RECORD, when("PrivateDnsNameOptions.EnableResourceNameDnsARecord", false)),

@@ -65,7 +65,8 @@ pub(super) async fn machine(cx: &Call, mut data: Value) -> Result<proto::Machine
         volumes: vm.new_volumes,
         labels,
         source: data.to_string(),
-        options: None,
+        options: (!vm.anti_affinity_group.is_empty())
+            .then(|| proto::MachineOptions { anti_affinity_group: vm.anti_affinity_group, ..Default::default() }),
     })
 }
 

@@ -95,6 +95,7 @@ impl Disk {
             changed_at_millis: vm.created_at_millis,
             attached_at_millis: vm.created_at_millis,
             labels: vm.labels.part(ROOT),
+            health: vm.health.clone().filter(|_| vm.status == "lost"),
             ..Default::default()
         };
         Some(Self {

@@ -6,8 +6,8 @@ use api::{
     error::ApiError,
     labels::Labeled,
     proto::{
-        CpuPolicy, DeleteScalingGroupRequest, GroupMember, GroupPart, RemoveGroupMembersRequest, ScalingActivity,
-        ScalingGroup, ScalingGroupRequest,
+        CpuPolicy, DeleteScalingGroupRequest, GroupMember, GroupPart, RefreshBounds, RemoveGroupMembersRequest,
+        ScalingActivity, ScalingGroup, ScalingGroupRequest,
     },
     quantity::duration_text,
 };
@@ -19,6 +19,8 @@ use crate::{
     output::{Rows, details, health, health_and_remedy},
     quantity::duration,
 };
+
+mod refresh;
 
 #[derive(Debug, Subcommand)]
 pub enum ScalingGroupCommand {
@@ -72,6 +74,17 @@ pub enum ScalingGroupCommand {
         #[arg(long, value_delimiter = ',', value_name = "VM")]
         unprotect: Vec<String>,
     },
+    /// Replaces all members, a few at a time, while the others serve
+    ///
+    /// An old member drains and is deleted with its disks. If a new one fails, the refresh ends and the remaining old ones stay.
+    #[command(after_help = "Example:\n  trefoil scaling-group refresh web --template-version latest")]
+    Refresh(Box<refresh::RefreshArgs>),
+    /// Ends a refresh; what it has replaced stays so
+    #[command(after_help = "Example:\n  trefoil scaling-group cancel-refresh web")]
+    CancelRefresh {
+        /// Name or id
+        group: String,
+    },
     /// Deletes members with their disks, after the drain time of their target groups; new ones take their places
     #[command(after_help = "Example:\n  trefoil scaling-group remove web web-17 --shrink")]
     Remove {
@@ -83,6 +96,9 @@ pub enum ScalingGroupCommand {
         /// Lower the desired size, so that they are not replaced
         #[arg(long)]
         shrink: bool,
+        /// Only take them out of the group and its target groups: the machines run on
+        #[arg(long)]
+        keep: bool,
     },
     /// Deletes a group; refused while it has members
     #[command(after_help = "Example:\n  trefoil scaling-group delete web --force")]
@@ -142,12 +158,30 @@ pub struct GroupArgs {
     /// Key of a label of the group that new members get too; can be given several times
     #[arg(long, value_name = "KEY")]
     pass_on: Vec<String>,
+    /// Replace a member after this long, at least 1h; 0s: never [at first: 0s]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    lifetime: Option<Duration>,
+    /// Fewest members that serve during a refresh, in percent of the size [at first: 100]
+    #[arg(long, value_name = "PERCENT", requires = "max_percent")]
+    min_percent: Option<u32>,
+    /// Most members during a refresh, in percent of the size [at first: 100]
+    #[arg(long, value_name = "PERCENT", requires = "min_percent")]
+    max_percent: Option<u32>,
+    /// What the group stops doing: launch, delete, attach, check, replace, cpu, refresh
+    #[arg(long, value_delimiter = ',', value_name = "PROCESS")]
+    suspend: Vec<String>,
+    /// What it does again
+    #[arg(long, value_delimiter = ',', value_name = "PROCESS")]
+    resume: Vec<String>,
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 impl GroupArgs {
     /// `old` is the group's policy, whose other settings stay.
     fn request(self, context: &Context, name: String, old: Option<CpuPolicy>) -> ScalingGroupRequest {
-        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         ScalingGroupRequest {
             tenant: context.tenant.clone(),
             name,
@@ -166,6 +200,13 @@ impl GroupArgs {
             removal: self.removal,
             protects_new: self.protect_new,
             pass_on: self.pass_on,
+            lifetime_millis: self.lifetime.map(millis),
+            refresh_bounds: self
+                .min_percent
+                .zip(self.max_percent)
+                .map(|(min_percent, max_percent)| RefreshBounds { min_percent, max_percent }),
+            suspend: self.suspend,
+            resume: self.resume,
             ..Default::default()
         }
     }
@@ -179,6 +220,8 @@ pub async fn run(command: ScalingGroupCommand, context: &Context) -> Result<(), 
             let body = settings.request(context, name, None);
             print(context, &change!(context, create_scaling_group, body)?)
         }
+        C::Refresh(args) => refresh::run(*args, context).await,
+        C::CancelRefresh { group } => refresh::print(context, &change!(context, cancel_refresh, context.named(group))?),
         C::List => list(context).await,
         C::Show { group } => show(context, &get(context, group).await?),
         C::Activities { group } => activities(context, &get(context, group).await?.activities),
@@ -189,8 +232,8 @@ pub async fn run(command: ScalingGroupCommand, context: &Context) -> Result<(), 
             let body = ScalingGroupRequest { detach, removes_policy, withhold, protect, unprotect, ..body };
             print(context, &change!(context, change_scaling_group, body)?)
         }
-        C::Remove { group, vms, shrink } => {
-            let body = RemoveGroupMembersRequest { tenant, name: group, vms, shrink };
+        C::Remove { group, vms, shrink, keep } => {
+            let body = RemoveGroupMembersRequest { tenant, name: group, vms, shrink, keep };
             print(context, &change!(context, remove_group_members, body)?)
         }
         C::Delete { group, force } => {
@@ -256,6 +299,13 @@ fn show(context: &Context, row: &ScalingGroup) -> Result<(), ApiError> {
         ("subnets", names(&row.subnets)),
         ("target groups", names(&row.target_groups)),
         ("unhealthy targets", if row.replaces_unhealthy { replaced } else { String::new() }),
+        ("last refresh", row.refreshes.first().map(ToString::to_string).unwrap_or_default()),
+        (
+            "refresh bounds",
+            row.refresh_bounds.map(|it| format!("{} to {} %", it.min_percent, it.max_percent)).unwrap_or_default(),
+        ),
+        ("lifetime", if row.lifetime_millis > 0 { duration_text(row.lifetime_millis) } else { String::new() }),
+        ("suspended", row.suspended.join(", ")),
         ("removal", row.removal.join(", ")),
         ("labels", row.labels.text()),
         ("passed on", row.passed_on.join(", ")),

@@ -10,7 +10,7 @@ use api::{
     Firmware,
     error::ApiError,
     labels::Labeled,
-    proto::{CreateImageRequest, Image, NamedRef, SetImageRequest, ShareImageRequest},
+    proto::{CopyImageRequest, CreateImageRequest, Image, NamedRef, SetImageRequest, ShareImageRequest},
 };
 use clap::{ArgGroup, Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -59,6 +59,14 @@ pub enum ImageCommand {
         /// Stop a running machine for the copy, and start it afterwards
         #[arg(long)]
         stop: bool,
+    },
+    /// Makes an image of your own with the same bytes, such as of one that is shared with you
+    #[command(after_help = "Example:\n  trefoil image copy bolt/debian debian")]
+    Copy {
+        /// Name or id
+        image: String,
+        /// Name of the copy
+        name: String,
     },
     /// Lets other tenants list, export and boot an image, which they name OWNER/NAME
     #[command(after_help = "Example:\n  trefoil image share debian --with bolt,corp")]
@@ -143,6 +151,10 @@ pub async fn run(command: ImageCommand, context: &Context) -> Result<(), ApiErro
         ImageCommand::Create { args, stop: false } => snapshot::copy("image", args, context).await,
         ImageCommand::Create { args, stop: true } => create_while_stopped(args, context).await,
         ImageCommand::Retire { image } => delete!(context, retire_image, image),
+        ImageCommand::Copy { image, name } => {
+            let image = change!(context, copy_image, CopyImageRequest { tenant: context.tenant.clone(), image, name })?;
+            context.print(&image, || describe(&image))
+        }
         ImageCommand::Share(args) => share(args, true, context).await,
         ImageCommand::Unshare(args) => share(args, false, context).await,
         ImageCommand::List => list(context).await,

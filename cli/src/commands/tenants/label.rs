@@ -78,7 +78,15 @@ pub async fn run(command: LabelCommand, context: &Context) -> Result<(), ApiErro
 
 async fn list(things: Vec<String>, labels: Vec<String>, context: &Context) -> Result<(), ApiError> {
     let (tenant, consistency) = (context.tenant.clone(), Some(Consistency { stale: context.stale }));
-    let asked = ListLabelsRequest { tenant, limit: PAGE, after: String::new(), consistency, things, labels };
+    let asked = ListLabelsRequest {
+        tenant,
+        limit: PAGE,
+        after: String::new(),
+        consistency,
+        things,
+        labels,
+        text: String::new(),
+    };
     let mut read_at = None;
     let things = all_pages(async |after| {
         let page = read!(context, list_labels, ListLabelsRequest { after, ..asked.clone() })?;

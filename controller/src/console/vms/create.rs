@@ -14,6 +14,10 @@ use crate::console::{
     widget::{monthly, or, time},
 };
 
+mod summary;
+
+/// The choice of a size that is no flavor. The call gets it as no flavor.
+const FREE_SIZE: &str = " ";
 /// Rows for data disks. More are added in the machine's settings.
 const DATA_DISKS: usize = 3;
 
@@ -30,6 +34,7 @@ struct Offer {
     subnets: Choices,
     key_pairs: Choices,
     flavors: Choices,
+    sizes: Vec<proto::Flavor>,
     pools: Vec<proto::StoragePool>,
     defaults: proto::VmDefaults,
 }
@@ -54,7 +59,7 @@ impl Offer {
             visit.read("GetVmDefaults", proto::GetVmDefaultsRequest { tenant: tenant.into(), ..Default::default() }),
         )?;
         let (isos, images) = all.into_iter().partition(|image| image.format == "iso");
-        let flavors = choices::flavors(&flavors.flavors);
+        let (flavors, sizes) = (choices::flavors(&flavors.flavors), flavors.flavors);
         let (subnets, key_pairs) = tokio::try_join!(
             choices::listed(visit, "ListSubnets", tenant, |page: proto::ListSubnetsReply| (page.subnets, page.next)),
             choices::listed(visit, "ListKeyPairs", tenant, |page: proto::ListKeyPairsReply| (
@@ -65,7 +70,7 @@ impl Offer {
         let subnet = |it: &proto::Subnet| format!("{} ({} in {})", it.labels.shown(&it.name), it.range, it.network);
         let subnets = subnets.iter().map(|it| (it.id.clone(), subnet(it))).collect();
         let key_pairs = key_pairs.iter().map(|it| (it.id.clone(), it.labels.shown(&it.name).to_owned())).collect();
-        Ok(Self { images, isos, asked, networks, groups, volumes, subnets, key_pairs, flavors, pools, defaults })
+        Ok(Self { images, isos, asked, networks, groups, volumes, subnets, key_pairs, flavors, sizes, pools, defaults })
     }
 
     fn backup(&self) -> Option<&proto::Image> {
@@ -94,9 +99,16 @@ pub(in crate::console) async fn page(visit: &Visit<'_>) -> Result<Page, ApiError
         (part(&form, "More disks", disks(&form, &offer)))
         (part(&form, "Hardware", hardware(&form, is_blank)))
         (part(&form, "Placement and recovery", placement(&form)))
-        (quota_then(visit))
-        p { button.primary name="_do" value="CreateVm?_then=/vms/{id}" { "Create machine" } }
     };
+    let fields = html! { .order {
+        div { (fields) }
+        .total {
+            (summary::draw(visit, &offer, is_blank).await)
+            (quota_then(visit))
+            button.primary name="_do" value="CreateVm?_then=/vms/{id}" { "Create machine" }
+            script type="module" src="/assets/summary.js" {}
+        }
+    } };
     let lacks = match is_blank {
         true => offer.isos.is_empty().then_some("An installation needs an ISO. "),
         false => (offer.images.is_empty() && offer.backup().is_none()).then_some("A machine needs an image. "),
@@ -160,19 +172,14 @@ fn size(form: &Form, offer: &Offer) -> Markup {
         (None, Some((_, text))) => format!("Default, {text}"),
         (None, None) => "The smallest that fits the image".into(),
     };
+    let free = offer.defaults.free_sizes.then(|| (FREE_SIZE.into(), "A size of your own".into()));
     html! {
-        (form.choice("flavor", "Flavor", "", or_else(&usual, offer.flavors.clone())))
-        .pair {
-            @if offer.defaults.free_sizes {
-                (form.text("vcpus", "vCPUs", "", "Instead of a flavor."))
-                (form.text("memory_bytes", "Memory", "", "Such as 3GiB."))
-            }
-            (form.text("disk_bytes", "Root disk", "", "Such as 40GiB."))
-        }
-        p.question {
-            "Empty: as the flavor has. The default flavor gives way to a larger one if the image needs that. "
-            @if offer.defaults.free_sizes { (free_size_prices(&offer.defaults)) }
-        }
+        (form.choice("flavor", "Flavor", "", or_else(&usual, offer.flavors.iter().cloned().chain(free))))
+        @if offer.defaults.free_sizes { .pair.free {
+            (form.text("vcpus", "vCPUs", "", ""))
+            (form.text("memory_bytes", "Memory", "", "Such as 3GiB."))
+        } }
+        (form.text("disk_bytes", "Root disk", "", "Such as 40GiB. Empty: as the flavor has, or as the image needs."))
     }
 }
 

@@ -8,7 +8,7 @@ use crate::console::{
     Visit,
     choices::{self, Choices},
     form::{self, Form},
-    pools, volumes,
+    links, pools, volumes,
     widget::{or, status, table},
 };
 
@@ -125,7 +125,7 @@ pub(super) fn cards(visit: &Visit, vm: &proto::Vm, it: &str, mut networks: Choic
     let rate = |mbit: u32| if mbit == 0 { "none".into() } else { format!("{mbit} Mbit/s") };
     let rows = html! { @for (number, nic) in vm.nics.iter().enumerate() {
         tr id={ "card-" (nic.network) } {
-            td { (nic.network) @if !nic.state.is_empty() { small { (status(&nic.state)) } } }
+            td { (links::named(visit, "network", &vm.tenant, &nic.network)) @if !nic.state.is_empty() { small { (status(&nic.state)) } } }
             td { (nic.ip) small { (nic.ip6) } }
             td { (nic.mac) }
             td { @if nic.rate_in_mbit + nic.rate_out_mbit == 0 { "none" } @else { "in " (rate(nic.rate_in_mbit)) ", out " (rate(nic.rate_out_mbit)) } }

@@ -43,7 +43,7 @@ pub(in crate::console) async fn history(visit: &Visit<'_>, vm: &str) -> Result<P
     let history: proto::ListAuditReply = visit.read("GetVmHistory", reference(&vm)).await?;
     let body = html! {
         (super::tabs(visit, &vm, "History"))
-        p { "What users, controllers and hosts have changed. " a href={ "/activity?tenant=" (vm.tenant) "&on=" (vm.id) } { "Its activity" } " also has what was refused." }
+        p { "What users, controllers and nodes have changed. " a href={ "/activity?tenant=" (vm.tenant) "&on=" (vm.id) } { "Its activity" } " also has what was refused." }
         (people::records(visit, &history.records))
     };
     Ok(Page::new(&vm.name, body).still().command(&format!("vm history {}", vm.name)))

@@ -8,13 +8,13 @@ use crate::console::{
     Page, Visit, backups,
     choices::{self, or_else},
     form::{self, Form},
-    graphs, volumes,
-    widget::{facts, or, remedy, time},
+    graphs, links, volumes,
+    widget::{linked_facts, or, remedy, time},
 };
 
 pub(in crate::console) async fn page(visit: &Visit<'_>, vm: &str) -> Result<Page, ApiError> {
     let vm = super::get(visit, vm).await?;
-    let (history, graphs, volumes, migration, recovery) = tokio::join!(
+    let (history, (graphs, more_graphs), volumes, migration, recovery) = tokio::join!(
         records::recent(visit, &vm),
         graphs::of_vm(visit, &vm),
         volumes::of_machine(visit, &vm),
@@ -23,65 +23,75 @@ pub(in crate::console) async fn page(visit: &Visit<'_>, vm: &str) -> Result<Page
     );
     let body = html! {
         (super::tabs(visit, &vm, "Summary"))
-        p { (super::state(&vm)) }
-        (remedy(vm.health.as_ref()))
+        (remedy(visit, vm.health.as_ref()))
         @for warning in &vm.warnings { p.notice { "Warning: " (warning) "." } }
         (recovery?)
-        @if visit.may_change() { (buttons(&vm)) }
-        .columns { (access(&vm)) (make(&vm)) }
-        @if visit.may_change() { .folds { (migration?) (copies(visit, &vm)) (endings(visit, &vm)) } }
         (graphs)
+        .columns { (access(visit, &vm)) (make(visit, &vm)) }
+        (more_graphs)
         (volumes?)
         h2 { "Recent changes" }
         (history?)
     };
-    Ok(Page::new(&vm.name, body).watching(&super::watched(&vm)).command(&format!("vm show {}", vm.name)))
+    let beside = html! {
+        .state { (super::state(&vm)) }
+        span { (or(&vm.floating_ip, vm.nics.first().map_or("", |nic| &nic.ip))) }
+        @if visit.may_change() { (controls(visit, &vm, migration?)) }
+    };
+    Ok(Page::new(&vm.name, body).beside(beside).watching(&super::watched(&vm)).command(&format!("vm show {}", vm.name)))
 }
 
 /// Draws where the machine is, how to get in, and how safe its data is.
-fn access(vm: &proto::Vm) -> Markup {
+fn access(visit: &Visit, vm: &proto::Vm) -> Markup {
     let (access, backups) = (vm.access.clone().unwrap_or_default(), vm.backups.clone().unwrap_or_default());
     let safe = match backups.safe_at_millis {
         _ if backups.safe_image_at_millis > 0 && !backups.unsafe_disks.is_empty() => {
             format!("of {}, without {}", time(backups.safe_image_at_millis), backups.unsafe_disks.join(", "))
         }
         0 if vm.loses_nothing => "none: its data is only in Ceph".into(),
-        0 if vm.volumes.iter().any(|volume| !volume.local) => "none: its local disks are on one host only".into(),
-        0 => "none: its data is on one host only".into(),
+        0 if vm.volumes.iter().any(|volume| !volume.local) => "none: its local disks are on one node only".into(),
+        0 => "none: its data is on one node only".into(),
         at => format!("of {}", time(at)),
     };
     let card = |nic: &proto::Nic| format!("{} {} in {}", nic.ip, nic.ip6, nic.network);
     let more = vm.details.clone().unwrap_or_default();
-    facts(&[
-        ("Address", vm.nics.iter().map(card).collect::<Vec<_>>().join(", ")),
-        ("Floating IP", vm.floating_ip.clone()),
-        ("Subnet", more.subnet),
-        ("Zone", more.zone),
-        ("Key pair", more.key_pair),
-        ("Log in", access.log_in),
-        ("Lets in", or(&access.open.join(", "), "nothing").into()),
-        ("Security groups", more.groups.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(", ")),
-        ("Node", vm.node.clone()),
-        ("Node label", vm.node_label.clone()),
-        ("Affinity group", vm.affinity_group.clone()),
-        ("Anti-affinity group", vm.anti_affinity_group.clone()),
-        (
-            "Recovery",
-            if vm.priority == 0 { vm.recovery.clone() } else { format!("{}, priority {}", vm.recovery, vm.priority) },
-        ),
-        ("Last move failed", vm.move_failure.clone()),
-        ("Data loss window", if vm.loses_nothing { "none: all its disks are in Ceph" } else { "" }.into()),
-        ("Protection", if vm.protected { "it cannot be deleted" } else { "" }.into()),
-        (
-            "Safe backup",
-            if backups.asked == backups.answered { safe } else { format!("{safe}; a backup is being made") },
-        ),
-        ("Last backup failed", backups.reason),
-    ])
+    linked_facts(
+        &[
+            ("Address", vm.nics.iter().map(card).collect::<Vec<_>>().join(", ")),
+            ("Floating IP", vm.floating_ip.clone()),
+            ("Subnet", more.subnet),
+            ("Zone", more.zone),
+            ("Key pair", more.key_pair),
+            ("Log in", access.log_in),
+            ("Lets in", or(&access.open.join(", "), "nothing").into()),
+            ("Security groups", more.groups.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(", ")),
+            ("Node", vm.node.clone()),
+            ("Node label", vm.node_label.clone()),
+            ("Affinity group", vm.affinity_group.clone()),
+            ("Anti-affinity group", vm.anti_affinity_group.clone()),
+            (
+                "Recovery",
+                if vm.priority == 0 {
+                    vm.recovery.clone()
+                } else {
+                    format!("{}, priority {}", vm.recovery, vm.priority)
+                },
+            ),
+            ("Last move failed", vm.move_failure.clone()),
+            ("Data loss window", if vm.loses_nothing { "none: all its disks are in Ceph" } else { "" }.into()),
+            ("Protection", if vm.protected { "it cannot be deleted" } else { "" }.into()),
+            (
+                "Safe backup",
+                if backups.asked == backups.answered { safe } else { format!("{safe}; a backup is being made") },
+            ),
+            ("Last backup failed", backups.reason),
+        ],
+        |name, value| linked(visit, vm, name, value),
+    )
 }
 
 /// Draws what the machine is made of.
-fn make(vm: &proto::Vm) -> Markup {
+fn make(visit: &Visit, vm: &proto::Vm) -> Markup {
     let usage = |used: &proto::VmUsage| {
         let (memory, disk) = (size_text(used.memory_used_bytes), size_text(used.disk_used_bytes));
         format!("{memory} of memory, {disk} of local disk, {} of CPU time", duration_text(used.cpu_time_millis))
@@ -95,65 +105,95 @@ fn make(vm: &proto::Vm) -> Markup {
     let former = size_text(vm.set_aside.iter().map(|disk| disk.size_bytes).sum());
     let has_no_cd = vm.cdroms.iter().all(|cd| cd.image.is_empty());
     let unless = |is_absent: bool, text: String| if is_absent { String::new() } else { text };
-    facts(&[
-        ("Flavor", format!("{}: {} vCPU, {memory} of memory, {disk} of disk", vm.flavor, vm.vcpus)),
-        ("Image", vm.image.clone()),
-        ("Clone of", vm.cloned_from.clone()),
-        ("Root disk", format!("in storage pool {}{moving}", vm.storage_pool)),
-        ("Data disks", proto::DataDisk::list_text(&vm.data_disks)),
-        (
-            "Former disks",
-            unless(
-                vm.set_aside.is_empty(),
-                format!("{} set aside, which take {former} of the quota", vm.set_aside.len()),
+    linked_facts(
+        &[
+            ("Flavor", format!("{}: {} vCPU, {memory} of memory, {disk} of disk", vm.flavor, vm.vcpus)),
+            ("Image", vm.image.clone()),
+            ("Clone of", vm.cloned_from.clone()),
+            ("Root disk", format!("in storage pool {}{moving}", vm.storage_pool)),
+            ("Data disks", proto::DataDisk::list_text(&vm.data_disks)),
+            (
+                "Former disks",
+                unless(
+                    vm.set_aside.is_empty(),
+                    format!("{} set aside, which take {former} of the quota", vm.set_aside.len()),
+                ),
             ),
-        ),
-        ("Disk limit", vm.disk_limit().to_string()),
-        (
-            "CD drives",
-            unless(has_no_cd, vm.cdroms.iter().map(|cd| or(&cd.image, "empty")).collect::<Vec<_>>().join(", ")),
-        ),
-        ("Boot order", unless(has_no_cd, vm.boot_order.join(", "))),
-        ("Kind of hardware", format!("{}, {}", vm.hardware, vm.firmware.to_uppercase())),
-        ("Hardware", vm.hardware_text()),
-        ("In use", vm.usage.as_ref().map(usage).unwrap_or_default()),
-        (
-            "Made by",
-            unless(
-                vm.made_by.is_empty(),
-                format!("load balancer {}, which deletes it with its disks when it leaves", vm.made_by),
+            ("Disk limit", vm.disk_limit().to_string()),
+            (
+                "CD drives",
+                unless(has_no_cd, vm.cdroms.iter().map(|cd| or(&cd.image, "empty")).collect::<Vec<_>>().join(", ")),
             ),
-        ),
-        ("Last run", vm.last_end_text(time)),
-        ("Created", format!("{} as {} of {}", time(vm.created_at_millis), vm.id, vm.tenant)),
-    ])
+            ("Boot order", unless(has_no_cd, vm.boot_order.join(", "))),
+            ("Kind of hardware", format!("{}, {}", vm.hardware, vm.firmware.to_uppercase())),
+            ("Hardware", vm.hardware_text()),
+            ("In use", vm.usage.as_ref().map(usage).unwrap_or_default()),
+            (
+                "Made by",
+                unless(
+                    vm.made_by.is_empty(),
+                    format!("load balancer {}, which deletes it with its disks when it leaves", vm.made_by),
+                ),
+            ),
+            ("Last run", vm.last_end_text(time)),
+            ("Created", format!("{} as {} of {}", time(vm.created_at_millis), vm.id, vm.tenant)),
+        ],
+        |name, value| linked(visit, vm, name, value),
+    )
 }
 
-/// Draws the buttons. Those that make no sense in the machine's status are disabled, with the reason below.
-fn buttons(vm: &proto::Vm) -> Markup {
-    let all = [
-        (if vm.status == "suspended" { "Resume" } else { "Start" }, START, &["stopped", "failed", "suspended"][..]),
-        ("Stop", STOP, &["running", "suspended", "interrupted"]),
-        ("Reboot", REBOOT, &["running"]),
-        ("Suspend", "SetVmPower?wanted=suspended", &["running"]),
-        ("Back up", BACK_UP, &["running", "stopped", "suspended"]),
-    ];
-    let link = |place, label| html! { a.button href={ "/vms/" (vm.id) "/" (place) } { (label) } };
-    let mut controls = vec![
-        ("Console", (!vm.node.is_empty() && vm.status != "lost").then(|| link("console", "Console"))),
-        ("Screen", (vm.status == "running").then(|| link("screen", "Screen"))),
-    ];
-    controls.extend(all.into_iter().map(|(label, action, statuses)| {
-        let button = || form::button(label, &vm.name, &format!("{action}&vm={}", vm.id));
-        (label, statuses.contains(&vm.status.as_str()).then(button))
-    }));
-    let disabled: Vec<_> = controls.iter().filter(|pair| pair.1.is_none()).map(|pair| pair.0).collect();
-    html! {
-        .row { @for (label, control) in &controls {
-            @if let Some(control) = control { (control) } @else { button disabled aria-describedby="why-not" { (label) } }
-        } }
-        p { small #why-not { (disabled.join(", ")) ": not while it is " (vm.status) "." } }
-    }
+fn linked(visit: &Visit, vm: &proto::Vm, fact: &str, value: &str) -> Option<Markup> {
+    let more = vm.details.as_ref()?;
+    Some(match fact {
+        "Address" => html! { @for (nic, card) in vm.nics.iter().zip(&more.cards) {
+            div { (nic.ip) " " (nic.ip6) " in " (links::by_id(visit, &card.network_id, &nic.network)) }
+        } },
+        "Security groups" => {
+            html! { @for (at, it) in more.groups.iter().enumerate() { @if at > 0 { ", " } (links::by_id(visit, &it.id, &it.name)) } }
+        }
+        "Root disk" if vm.moves_disk_to.is_empty() => {
+            html! { "in storage pool " (links::named(visit, "storage-pool", "", &vm.storage_pool)) }
+        }
+        "Log in" => links::advice(visit, &visit.path, value),
+        _ => return links::fact(visit, &vm.tenant, fact, value),
+    })
+}
+
+/// Draws the console's button and two menus. They have only what makes sense in the machine's status.
+fn controls(visit: &Visit, vm: &proto::Vm, migration: Markup) -> Markup {
+    let button = |label, action: &str, statuses: &[&str]| {
+        html! {
+            @if statuses.contains(&vm.status.as_str()) { (form::button(label, &vm.name, &format!("{action}&vm={}", vm.id))) }
+        }
+    };
+    let power = html! {
+        (button("Start", START, &["stopped", "failed"]))
+        (button("Resume", START, &["suspended"]))
+        (button("Stop", STOP, &["running", "suspended", "interrupted"]))
+        (button("Reboot", REBOOT, &["running"]))
+        (button("Suspend", "SetVmPower?wanted=suspended", &["running"]))
+        @if ["running", "stopping", "rebooting"].contains(&vm.status.as_str()) {
+            @let question = "The guest gets no time to shut down, and loses what it has not written yet.";
+            @let action = format!("{STOP}&{}&grace_millis=0s", super::it(vm));
+            .danger { (Form::new(visit, "off").asking("Switch off", question, &format!("Switch {} off", vm.name), &action)) }
+        }
+    };
+    let open = visit.sent("_form").unwrap_or(visit.asked("open"));
+    html! { .row.controls {
+        @if !vm.node.is_empty() && vm.status != "lost" { a.button href={ "/vms/" (vm.id) "/console" } { "Console" } }
+        details #power .dropdown open[["power", "off"].contains(&open)] {
+            summary.button { "Power" }
+            div { (power) @if power.0.is_empty() { p.faint { "Nothing while it is " (vm.status) "." } } }
+        }
+        details #more .dropdown open[!["", "power", "off", "recover", "attach"].contains(&open)] {
+            summary.button { "More" }
+            div {
+                @if vm.status == "running" { a.button href={ "/vms/" (vm.id) "/screen" } { "Screen" } }
+                (button("Back up", BACK_UP, &["running", "stopped", "suspended"]))
+                (migration) (copies(visit, vm)) (endings(visit, vm))
+            }
+        }
+    } }
 }
 
 async fn migration(visit: &Visit<'_>, vm: &proto::Vm) -> Result<Markup, ApiError> {
@@ -242,16 +282,12 @@ fn endings(visit: &Visit, vm: &proto::Vm) -> Markup {
         _ if vm.volumes.is_empty() => "This cannot be undone.",
         _ => "This cannot be undone. Its volumes stay, and are still billed.",
     };
-    let [off, aside, deletion] = ["off", "set-aside", "delete"].map(|id| Form::new(visit, id));
+    let [aside, deletion] = ["set-aside", "delete"].map(|id| Form::new(visit, id));
     let of_deletion = html! {
         @if ["lost", "deleting"].contains(&vm.status.as_str()) { (deletion.tick("force", "At once, without waiting for its node", false)) }
         (deletion.confirmation(&vm.name, loss))
     };
     html! {
-        @if ["running", "stopping", "rebooting"].contains(&vm.status.as_str()) {
-            @let question = "The guest gets no time to shut down, and loses what it has not written yet.";
-            .danger { (off.asking("Switch off", question, &format!("Switch {} off", vm.name), &format!("{STOP}&{it}&grace_millis=0s"))) }
-        }
         @if vm.status == "stopped" && visit.asked("recover").is_empty() {
             a.button href=(visit.here_with("recover", "true")) { "Recover from an image" }
         }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use api::{error::ApiError, proto};
 use model::{
-    Command, CpuPolicy, LaunchTemplate, Network, NetworkId, Removal, ScalingChange, ScalingGroup, ScalingGroupCommand,
-    State, Subnet, SubnetId, TargetGroup, Vm, VmId,
+    Command, CpuPolicy, LaunchTemplate, Network, NetworkId, RefreshBounds, RefreshOptions, Removal, ScalingChange,
+    ScalingGroup, ScalingGroupCommand, State, Subnet, SubnetId, TargetGroup, Vm, VmId,
 };
 
-pub(in crate::service) use view::shown;
+pub(in crate::service) use view::{refresh as shown_refresh, shown};
 
 use super::launch_template::choice;
 use crate::{
@@ -17,6 +17,8 @@ use crate::{
 };
 
 mod view;
+
+const USUAL_PAUSE_MILLIS: u64 = 600_000;
 
 impl Service {
     pub(in crate::service) async fn scaling_group_list(
@@ -67,7 +69,44 @@ pub(in crate::service) fn remove_members(
     let row = resolve::owned::<ScalingGroup>(state, caller, &body.tenant, &body.name)?;
     let tenant = row.tenant.to_string();
     let vms = body.vms.iter().map(|name| member(state, caller, &tenant, name)).collect::<Result<_, _>>()?;
-    Ok(Command::ScalingGroup(ScalingGroupCommand::Remove { group: row.id, vms, shrink: body.shrink }))
+    Ok(Command::ScalingGroup(match body.keep {
+        true => ScalingGroupCommand::Release { group: row.id, vms, shrink: body.shrink },
+        false => ScalingGroupCommand::Remove { group: row.id, vms, shrink: body.shrink },
+    }))
+}
+
+pub(in crate::service) fn refresh(
+    state: &State,
+    caller: &Caller,
+    body: &proto::RefreshRequest,
+) -> Result<Command, ApiError> {
+    let row = resolve::owned::<ScalingGroup>(state, caller, &body.tenant, &body.name)?;
+    let named = |name: &String| resolve::id::<LaunchTemplate>(state, caller, &row.tenant.to_string(), name);
+    let (template, usual) = (body.template.as_ref().map_or(Ok(row.template), named)?, row.usual_refresh());
+    let version = body.version.as_deref().map(choice).transpose()?;
+    let options = RefreshOptions {
+        template: (version.is_some() || template != row.template).then(|| (template, version.unwrap_or_default())),
+        bounds: RefreshBounds {
+            min_percent: body.min_percent.unwrap_or(usual.bounds.min_percent),
+            max_percent: body.max_percent.unwrap_or(usual.bounds.max_percent),
+        },
+        warmup_millis: body.warmup_millis.unwrap_or(usual.warmup_millis),
+        limit_millis: body.limit_millis.unwrap_or(usual.limit_millis),
+        skips_matching: body.skips_matching,
+        replaces_protected: body.replaces_protected,
+        checkpoints: body.checkpoints.clone(),
+        pause_millis: body.pause_millis.unwrap_or(USUAL_PAUSE_MILLIS),
+    };
+    Ok(Command::ScalingGroup(ScalingGroupCommand::Refresh { group: row.id, options }))
+}
+
+pub(in crate::service) fn cancel_refresh(
+    state: &State,
+    caller: &Caller,
+    body: &proto::NamedRef,
+) -> Result<Command, ApiError> {
+    let group = resolve::id::<ScalingGroup>(state, caller, &body.tenant, &body.name)?;
+    Ok(Command::ScalingGroup(ScalingGroupCommand::CancelRefresh { group }))
 }
 
 pub(in crate::service) fn delete(
@@ -135,6 +174,16 @@ fn settings(
         removes_policy: Some(body.removes_policy.clone()).filter(|name| !name.is_empty()),
         passed_on: withheld.chain(body.pass_on.iter().map(|key| (key.clone(), true))).collect(),
         protected,
+        refresh_bounds: body.refresh_bounds.map(|proto::RefreshBounds { min_percent, max_percent }| {
+            (min_percent > 0 || max_percent > 0).then_some(RefreshBounds { min_percent, max_percent })
+        }),
+        lifetime_millis: body.lifetime_millis,
+        suspended: body
+            .resume
+            .iter()
+            .map(|it| (it.clone(), false))
+            .chain(body.suspend.iter().map(|it| (it.clone(), true)))
+            .collect(),
     })
 }
 

@@ -1,17 +1,16 @@
 //! Machines.
 
-use std::ops::Bound;
-
 use api::{error::ApiError, proto, seed};
 use futures::{StreamExt, future, stream};
 use model::{
-    Cause, Command, DiskSource, Reply, State, Status as VmStatus, Vm, VmCommand, VmId, Wanted,
+    Cause, Command, DiskSource, Reply, State, Vm, VmCommand, Wanted,
     basis::advisory,
     plan::moves::{self, MigrationMode},
 };
 
+use super::list::page_of_vms;
 use crate::{
-    core::{Core, Freshness, caller::Caller, transfer},
+    core::{caller::Caller, transfer},
     service::{Flow, Service, call::Call, page, resolve, view},
 };
 
@@ -197,64 +196,6 @@ pub(in crate::service) fn back_up(
     Ok(Command::Vm(VmCommand::BackUp { vm, full: body.full }))
 }
 
-async fn page_of_vms(
-    core: &Core,
-    caller: &Caller,
-    asked: &proto::ListVmsRequest,
-    limit: usize,
-) -> Result<proto::ListVmsReply, ApiError> {
-    let after: VmId = page::after(&asked.after)?;
-    let known = VmStatus::ALL.map(|status| status.to_string());
-    if !asked.status.is_empty() && !known.contains(&asked.status) {
-        return Err(ApiError::must_be("status", &asked.status, format!("one of {}", known.join(", "))));
-    }
-    let now = crate::core::history::current().map_or_else(|| core.replica.now(), |past| past.state.now());
-    let look = |state: &State| {
-        let node = if asked.node.is_empty() { None } else { Some(resolve::node_for(state, caller, &asked.node)?.id) };
-        let all_tenants = caller.sees_all() && asked.tenant.is_empty();
-        let tenant = if all_tenants { None } else { Some(resolve::tenant(state, caller, &asked.tenant)?.id) };
-        let image =
-            (!asked.image.is_empty()).then(|| resolve::usable_image(state, caller, &asked.tenant, &asked.image));
-        let network = (!asked.network.is_empty())
-            .then(|| resolve::owned::<model::Network>(state, caller, &asked.tenant, &asked.network));
-        let (image, network) = (image.transpose()?, network.transpose()?);
-        let backup_age = |vm: &Vm| Some(now.millis_since(state.safe_at(vm)?));
-        let has_label = |vm: &Vm| Some(state.nodes().get(&vm.placement?.node)?.labels.contains(&asked.node_label));
-        let text = asked.text.to_lowercase();
-        let may_be_address = asked.text.bytes().all(|b| b.is_ascii_digit() || b == b'.');
-        let fits = |vm: &Vm| {
-            !vm.ghost
-                && tenant.is_none_or(|tenant| vm.tenant == tenant)
-                && image.is_none_or(|image| vm.image == image.id || vm.restored_from == Some(image.id))
-                && network.is_none_or(|network| vm.nics.iter().any(|nic| nic.network == network.id))
-                && asked.no_backup_within_millis.is_none_or(|most| backup_age(vm).is_none_or(|age| age > most))
-                && (asked.node_label.is_empty() || has_label(vm) == Some(true))
-                && (asked.status.is_empty() || vm.status().to_string() == asked.status)
-                && (vm.name.contains(&text) || (may_be_address && has_address(state, vm, &asked.text)))
-        };
-        let rows: Box<dyn Iterator<Item = &Vm>> = match (node, tenant) {
-            (Some(node), _) => Box::new(state.vms_on_node(node).filter(|vm| vm.id > after)),
-            (None, Some(tenant)) => Box::new(state.owned_after::<Vm>(tenant, after)),
-            (None, None) => Box::new(state.vms().range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, vm)| vm)),
-        };
-        let (vms, next) = page::cut(rows, fits, limit, |vm| vm.id.to_string());
-        Ok(core.with_telemetry(|telemetry| {
-            (vms.into_iter().map(|vm| view::vm(state, telemetry, vm)).collect::<Vec<_>>(), next)
-        }))
-    };
-    let freshness = match asked.at_least {
-        0 => asked.stale.into(),
-        index => Freshness::AtLeast(index),
-    };
-    let (listed, read_at) = core.read(freshness, look).await?;
-    listed.map(|(vms, next)| proto::ListVmsReply { vms, next, read_at: Some(read_at) })
-}
-
-fn has_address(state: &State, vm: &Vm, part: &str) -> bool {
-    let floating = state.floating_ip_of(vm.id).map(|row| row.ip);
-    vm.nics.iter().map(|nic| nic.ip).chain(floating).any(|ip| ip.to_string().contains(part))
-}
-
 pub(in crate::service) fn priority(number: u32) -> Result<u8, ApiError> {
     u8::try_from(number)
         .map_err(|_| ApiError::invalid(format!("priority is {number}, but must be 0 to 255")).about("priority"))
@@ -336,6 +277,7 @@ pub(in crate::service) fn delete(
 
 #[cfg(test)]
 mod tests {
+    use model::VmId;
     use model::{
         Actor, Capacity, CloudCommand, Command, Digest, HostCommand, HypervisorKind, ImageCommand, ImageFormat,
         ImageId, JoinRole, NetworkCommand, NetworkId, NodeCommand, NodeId, Outside, Quota, Recovery, TenantCommand,
@@ -444,5 +386,15 @@ mod tests {
         assert_eq!(listed(&bob, "", "host1", "", 9).await.0, ["vm-3"], "nobody else's");
         assert_eq!(listed(&bob, "", "", "", 9).await.0, ["vm-3", "vm-4"]);
         assert_eq!(listed(&root, "", "", "vm-2", 9).await.0, ["vm-3", "vm-4", "vm-5"]);
+        for (caller, sort, order) in [(&root, "-created", "54321"), (&root, "cpu", "12345"), (&bob, "-created", "43")] {
+            let (mut asked, mut seen) =
+                (proto::ListVmsRequest { sort: sort.into(), ..Default::default() }, String::new());
+            while seen.is_empty() || !asked.after.is_empty() {
+                let page = page_of_vms(&cloud.core, caller, &asked, 2).await.unwrap();
+                seen.extend(page.vms.iter().map(|vm| &vm.id[3..]));
+                asked.after = page.next;
+            }
+            assert_eq!(seen, order, "{sort}");
+        }
     }
 }

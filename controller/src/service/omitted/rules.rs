@@ -119,6 +119,9 @@ fn machines() -> Vec<Row> {
         ("CreateVm", "disk_iops disk_bandwidth_bytes", Means("no limit of its own")),
         ("CreateVms", "count", Required),
         ("ListVms StreamVms", filters, Means("no filter")),
+        ("ListVms StreamVms", "label", Means("no filter")),
+        ("ListVms StreamVms", "sort", Means("by the time of creation")),
+        ("ListVms StreamVms", "with_use", Means("no")),
         ("ListVms StreamVms", "at_least", Means("a current answer")),
         ("StreamVms", "limit", Unused),
         ("SetVmPower", "wanted", Required),
@@ -292,6 +295,7 @@ fn balancers() -> Vec<Row> {
 fn images() -> Vec<Row> {
     vec![
         ("ShareImage", "all", Kept),
+        ("CopyImage", "image", Required),
         ("SetImage", "hardware firmware login memory_bytes disk_bytes", Kept),
         ("FetchImage", "source", Required),
         ("FetchImage", "name", Means("after the source")),
@@ -399,7 +403,7 @@ fn labels() -> Vec<Row> {
         ("ChangeLabels", "change.set change.remove", Means("none")),
         ("ChangeLabels", "change.clear", Means("the other labels stay")),
         ("ChangeLabels", "change.title", Means("the title stays")),
-        ("ListLabels", "things labels", Means("no filter")),
+        ("ListLabels", "things labels text", Means("no filter")),
         ("CreateKeyPair", "name", Means("its long id")),
         ("CreateKeyPair", "public_key", Required),
     ]

@@ -261,6 +261,33 @@ fn import(
     }))
 }
 
+/// Hosts store images by their digests, so no byte is moved.
+pub(in crate::service) fn copy(
+    state: &State,
+    caller: &Caller,
+    body: &proto::CopyImageRequest,
+) -> Result<Command, ApiError> {
+    let tenant = resolve::tenant(state, caller, &body.tenant)?.id;
+    let source = resolve::usable_image(state, caller, &body.tenant, &body.image)?;
+    if source.backup.is_some() || source.of_volume.is_some() {
+        return Err(ApiError::must_be("image", &body.image, "an image, and no backup or snapshot"));
+    }
+    let Image { format, size_bytes, virtual_bytes, digest, needs, parts, replicas, .. } = source.clone();
+    let replicas = replicas.into_iter().filter(|it| it.1 == model::ReplicaState::Good).map(|it| it.0).collect();
+    let name = body.name.clone();
+    Ok(Command::Image(ImageCommand::Import {
+        tenant,
+        name,
+        format,
+        size_bytes,
+        virtual_bytes,
+        digest,
+        replicas,
+        needs,
+        parts,
+    }))
+}
+
 pub(in crate::service) fn needs_of(given: &proto::ImageNeeds) -> Result<ImageNeeds, ApiError> {
     let proto::ImageNeeds { memory_bytes, disk_bytes, firmware, warm, login, hardware, boots } = given.clone();
     let (firmware, hardware) =

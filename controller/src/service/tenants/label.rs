@@ -1,6 +1,6 @@
 //! Labels and titles: changes them, alone or with another call, lists them, and puts them into the messages of rows.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, iter::successors, ops::Bound};
 
 use api::{error::ApiError, labels::Labeled, proto};
 use model::{Command, LabelChange, LabelCommand, LabelTarget, Labels, Noun, Owned, State, TenantId, Thing};
@@ -19,6 +19,8 @@ struct Kind {
     number: fn(&str) -> Option<u64>,
     id: fn(u64) -> String,
     named: fn(&State, &Caller, &str, &str) -> Result<u64, ApiError>,
+    /// Returns the number of the next row, of one tenant or of any.
+    next: fn(&State, Option<TenantId>, u64) -> Option<u64>,
 }
 
 const fn kind<T: Owned>() -> Kind {
@@ -27,6 +29,16 @@ const fn kind<T: Owned>() -> Kind {
         number: |text| text.parse::<T::Id>().ok().map(Into::into),
         id: |number| T::Id::from(number).to_string(),
         named: |state, caller, tenant, name| Ok(resolve::id::<T>(state, caller, tenant, name)?.into()),
+        next: |state, tenant, after| {
+            let row = match tenant {
+                Some(tenant) => state.owned_after::<T>(tenant, after.into()).next(),
+                None => T::table(state)
+                    .range((Bound::Excluded(T::Id::from(after)), Bound::Unbounded))
+                    .map(|it| it.1)
+                    .find(|it| it.is_there()),
+            };
+            row.map(|row| row.id().into())
+        },
     }
 }
 
@@ -81,14 +93,28 @@ fn listed(
     let after = resolve::given(&body.after, |id| by_id(id).ok_or_else(unfit))?;
     let named = body.things.iter().map(|text| find(state, caller, &body.tenant, text).map(|it| (it.noun, it.id)));
     let named = named.collect::<Result<BTreeSet<_>, _>>()?;
-    let rows: Box<dyn Iterator<Item = (Noun, u64)> + '_> = if named.is_empty() {
+    let rows: Box<dyn Iterator<Item = (Noun, u64)> + '_> = if named.is_empty() && !body.text.is_empty() {
+        let kinds = KINDS.iter().skip_while(move |kind| after.is_some_and(|after| after.0 != kind.noun));
+        Box::new(kinds.flat_map(move |kind| {
+            let last = after.filter(|after| after.0 == kind.noun).map_or(0, |after| after.1);
+            successors(Some(last), move |last| (kind.next)(state, tenant, *last)).skip(1).map(|id| (kind.noun, id))
+        }))
+    } else if named.is_empty() {
         Box::new(state.labelled_after(tenant, after))
     } else {
         Box::new(named.into_iter().filter(move |row| Some(*row) > after))
     };
     let is_meant = |owner: TenantId| tenant.is_none_or(|tenant| tenant == owner);
+    let (text, meant_id) = (body.text.to_lowercase(), by_id(&body.text));
+    let has_text = |noun, id, name: &str| {
+        let has = |it: &String| it.to_lowercase().contains(&text);
+        let in_labels = |it: &Labels| has(&it.title) || it.visible().any(|(_, value)| has(value));
+        name.contains(&text)
+            || meant_id == Some((noun, id))
+            || state.labels_of(&Thing::new(noun, id)).is_some_and(in_labels)
+    };
     let fits = |(noun, id): (Noun, u64)| {
-        state.holder_of(noun, id).is_some_and(|(owner, _)| is_meant(owner))
+        state.holder_of(noun, id).is_some_and(|(owner, name)| is_meant(owner) && has_text(noun, id, &name))
             && (body.labels.is_empty() || message(state.labels_of_parts(noun, id)).has_all(&body.labels))
     };
     let (rows, next) = page::cut(rows, fits, limit, |(noun, id)| id_text(noun, id));

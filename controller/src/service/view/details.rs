@@ -1,7 +1,7 @@
 //! Converts the ids and options of a machine, and its tombstone, to API messages.
 
 use api::proto;
-use model::{DeletedVm, ImageId, Labels, Launched, Nic, State, TenantId, Thing, Vm, VmId, Volume, Wanted};
+use model::{DeletedVm, ImageId, Launched, Nic, State, TenantId, Thing, Vm, VmId, Volume, Wanted};
 
 use super::{image_name, tenant_name};
 use crate::service::tenants::label;
@@ -65,20 +65,18 @@ fn launched(id: VmId, image: ImageId, launched: &Launched) -> proto::VmDetails {
 }
 
 fn card(state: &State, vm: &Vm, at: usize, nic: &Nic) -> proto::VmCard {
-    let network = state.networks().get(&nic.network).filter(|_| state.knows_addresses(nic.network));
     proto::VmCard {
         network_id: nic.network.to_string(),
         subnet_id: state.subnet_at(nic.network, nic.ip).map(|row| row.id.to_string()).unwrap_or_default(),
         slot: if nic.slot == 0 { at as u32 } else { nic.slot.into() },
-        dns_name: network.map(|network| format!("{}.{}.internal", vm.name, network.name)).unwrap_or_default(),
+        dns_name: state.dns_name(vm, nic),
     }
 }
 
 fn device(state: &State, row: &Volume) -> proto::VmDevice {
-    let device = state.labels_of(&Thing::of(row)).and_then(|it| it.values.get(&format!("{}device", Labels::HIDDEN)));
     proto::VmDevice {
         id: row.id.to_string(),
-        device: device.cloned().unwrap_or_default(),
+        device: state.hidden_label(&Thing::of(row), "device").unwrap_or_default().into(),
         slot: row.attachment.map_or(0, |it| it.slot.into()),
     }
 }

@@ -105,8 +105,8 @@ impl State {
                 self.listen(m, *balancer, *number, (*port, *group), labels)
             }
             C::StopListening { balancer, number } => self.stop_listening(m, *balancer, *number),
-            C::Configure { balancer, protected, groups } => {
-                self.configure_balancer(m, *balancer, *protected, groups.as_deref())
+            C::Configure { balancer, protected, groups, subnets } => {
+                self.configure_balancer(m, *balancer, *protected, groups.as_deref(), subnets)
             }
         }
     }

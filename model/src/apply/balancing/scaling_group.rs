@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    Cause, CpuPolicy, Labels, LaunchTemplate, MemberStage, Noun, Rejection, Reply, ScalingChange, ScalingGroup,
-    ScalingGroupCommand, ScalingGroupId, State, TargetGroup, VmId,
+    ActivityEnd, Cause, CpuPolicy, LabelChange, Labels, LaunchTemplate, MemberStage, Noun, RefreshBounds, Rejection,
+    Reply, ScalingChange, ScalingGroup, ScalingGroupCommand, ScalingGroupId, State, TargetGroup, Thing, VmId,
     apply::{Applied, EntryContext, check},
 };
 
 mod launch;
+mod refresh;
 mod tend;
 
 /// Limits the grace period, the warm-up time and the cooldown.
@@ -41,6 +42,14 @@ impl ScalingGroup {
         self.policy = change.policy.clone().or(self.policy.filter(|_| change.removes_policy.is_none()));
         self.passed_on.retain(|key| !change.passed_on.contains_key(key));
         self.passed_on.extend(change.passed_on.iter().filter(|(_, is)| **is).map(|(key, _)| key.clone()));
+        self.refresh_bounds = change.refresh_bounds.unwrap_or(self.refresh_bounds);
+        self.lifetime_millis = change.lifetime_millis.unwrap_or(self.lifetime_millis);
+        self.suspended.retain(|process| !change.suspended.contains_key(process));
+        self.suspended.extend(change.suspended.iter().filter(|(_, is)| **is).map(|(process, _)| process.clone()));
+        if let Some(refresh) = self.refreshes.last_mut().filter(|it| it.end.is_none() && !it.options.replaces_protected)
+        {
+            refresh.old.retain(|vm| change.protected.get(vm) != Some(&true));
+        }
         for (vm, member) in &mut self.members {
             member.protected = change.protected.get(vm).copied().unwrap_or(member.protected);
         }
@@ -64,6 +73,10 @@ impl ScalingGroup {
         check::lasts("grace", self.grace_millis, 0, MOST_MILLIS)?;
         check::lasts("warmup", self.warmup_millis.unwrap_or(0), 0, MOST_MILLIS)?;
         check::lasts("cooldown", self.cooldown_millis, 0, MOST_MILLIS)?;
+        if self.lifetime_millis > 0 {
+            check::lasts("lifetime", self.lifetime_millis, 3_600_000, 366 * 24 * 3_600_000)?;
+        }
+        self.refresh_bounds.iter().try_for_each(RefreshBounds::check)?;
         self.policy.iter().try_for_each(CpuPolicy::check)
     }
 
@@ -72,6 +85,9 @@ impl ScalingGroup {
         check::between("the number of target groups", change.attach.len() as u64, 0, Self::MOST_NAMED)?;
         if let Some(id) = change.detach.iter().find(|id| !self.target_groups.contains(id)) {
             return Err(check::invalid("target group", id, "one that the scaling group has"));
+        }
+        if let Some(other) = change.suspended.keys().find(|it| !Self::PROCESSES.contains(&it.as_str())) {
+            return Err(check::invalid("process", other, format!("one of {}", Self::PROCESSES.join(", "))));
         }
         change.protected.keys().try_for_each(|vm| self.must_have(*vm))?;
         let present = self.policy.as_ref().map(|policy| &policy.name);
@@ -126,12 +142,16 @@ impl State {
                 let row = self.lasting_group(m, *group)?;
                 self.set_scaling_group(m, row, change)
             }
-            C::Remove { group, vms, shrink } => self.remove_members(m, *group, vms, *shrink),
+            C::Remove { group, vms, shrink } => self.remove_members(m, *group, vms, *shrink, false),
+            C::Release { group, vms, shrink } => self.remove_members(m, *group, vms, *shrink, true),
+            C::Refresh { group, options } => self.refresh_group(m, *group, options),
+            C::CancelRefresh { group } => self.cancel_refresh(m, *group),
+            C::Accept { group, vm } => self.accept_member(m, *group, *vm),
             C::Delete { group, force } => self.delete_scaling_group(m, *group, *force),
             C::Tend { group } => self.tend(m, *group),
             C::Resize { group, from, to } => {
                 let row = self.lasting_group(m, *group)?;
-                let is_ruled = row.policy.as_ref().is_some_and(|policy| !policy.paused);
+                let is_ruled = row.policy.as_ref().is_some_and(|policy| !policy.paused) && row.does("cpu");
                 if !is_ruled || row.desired != *from || !(row.min..=row.max).contains(to) {
                     return Err(Rejection::Stale(format!("{group} keeps its size")));
                 }
@@ -140,7 +160,11 @@ impl State {
             }
             C::Replace { group, vm } => {
                 let mut row = self.lasting_group(m, *group)?;
-                if !row.replaces_unhealthy || !row.in_service().contains(vm) {
+                if !row.replaces_unhealthy
+                    || !row.replaces()
+                    || row.refresh().is_some()
+                    || !row.in_service().contains(vm)
+                {
                     return Err(Rejection::Stale(format!("{group} does not replace {vm}")));
                 }
                 self.dismiss(m, &mut row, *vm, "it failed the health check of a target group", true);
@@ -194,6 +218,9 @@ impl State {
         for id in change.detach.iter().filter(|id| !row.target_groups.contains(id)) {
             row.members.keys().for_each(|vm| self.drain_target(m.now, *id, *vm, false));
         }
+        if (row.template, row.version) != (old.template, old.version) {
+            self.end_refresh(m, &mut row, ActivityEnd::Cancelled);
+        }
         if row.desired != old.desired {
             row.resized_at = m.now;
         }
@@ -220,18 +247,36 @@ impl State {
         Ok(())
     }
 
-    fn remove_members(&mut self, m: EntryContext, id: ScalingGroupId, vms: &[VmId], shrink: bool) -> Applied {
+    fn remove_members(
+        &mut self,
+        m: EntryContext,
+        id: ScalingGroupId,
+        vms: &[VmId],
+        shrink: bool,
+        keep: bool,
+    ) -> Applied {
         let mut row = self.lasting_group(m, id)?;
         check::between("the number of machines", vms.len() as u64, 1, ScalingGroup::MOST_MEMBERS)?;
         vms.iter().try_for_each(|vm| row.must_have(*vm))?;
         let going: BTreeSet<VmId> = vms.iter().copied().filter(|vm| row.members[vm].stage.stays()).collect();
+        if let Some(vm) = vms.iter().find(|vm| keep && !going.contains(vm)) {
+            return Err(Cause::Deleting.refusal(format!("the group is deleting {vm} already")));
+        }
         if shrink && !going.is_empty() {
             let left = row.desired.checked_sub(going.len() as u32).filter(|left| *left >= row.min);
             let allowed = || format!("left out: the group would have fewer than its minimum of {}", row.min);
             row.desired = left.ok_or_else(|| check::invalid("shrink", true, allowed()))?;
             row.resized_at = m.now;
         }
-        going.into_iter().for_each(|vm| self.dismiss(m, &mut row, vm, "a user asked for it", false));
+        for vm in going {
+            self.dismiss(m, &mut row, vm, "a user asked for it", false);
+            if keep {
+                row.release(m.now, vm);
+                let change =
+                    LabelChange { remove: [(ScalingGroup::LABEL.into(), None)].into(), ..LabelChange::default() };
+                self.put_labels(Thing::new(Noun::Vm, vm.0), row.tenant, &change);
+            }
+        }
         self.put_owned(row);
         Ok(Reply::ScalingGroup(id))
     }
@@ -247,6 +292,7 @@ impl State {
             return Err(check::in_use(Noun::ScalingGroup, &row.name, by));
         }
         let mut row = ScalingGroup { deleting: true, min: 0, max: 0, desired: 0, ..row.clone() };
+        self.end_refresh(m, &mut row, ActivityEnd::Cancelled);
         let vms: Vec<VmId> = row.members.keys().copied().collect();
         vms.into_iter().for_each(|vm| self.dismiss(m, &mut row, vm, "the group is deleted", true));
         self.put_owned(row);

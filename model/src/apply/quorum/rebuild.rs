@@ -59,6 +59,9 @@ impl State {
             self.put_quorum(row);
             if (now + 1..=to).contains(&crate::level::APPLIED) {
                 self.weigh_anew(self.now());
+                // Guests get more metadata.
+                let networks: Vec<_> = self.networks.iter().map(|(id, _)| *id).collect();
+                self.wake_members(&networks);
             }
         }
         Ok(Reply::Done)

@@ -137,7 +137,15 @@ impl State {
         }
         vm.changed_at = now;
         self.meter_vm(now, &vm);
+        let has_shut_down = (before.0, before.2, vm.wanted) == (Some(Phase::Running), Wanted::Running, Wanted::Stopped)
+            && report.reason.is_empty()
+            && vm.last_end.as_ref().is_some_and(|end| end.kind == EndKind::ShutDown);
+        let ends = has_shut_down && self.has_option(&vm, crate::Labels::ENDS_WITH_SHUTDOWN);
         self.put_vm(vm);
+        if ends {
+            // A machine that cannot be deleted, such as a protected one, stays stopped.
+            _ = self.delete_vm(m, report.vm, false);
+        }
     }
 
     /// Records a failed transition. `evidence` is true if the host itself reported the failure, and so has cleaned up after a

@@ -38,6 +38,7 @@ fn spec() -> GuestSpec {
         disks: Default::default(),
         base_parts: Default::default(),
         seed_revision: 0,
+        links_devices: false,
         hardware: Default::default(),
         disk_limit: Default::default(),
         volumes: vec![],

@@ -100,13 +100,14 @@ impl Desk {
 
     fn makes_the_first_machine(&self) {
         let Self { browser, .. } = self;
-        browser.click("link", "SSH keys");
+        self.open_tab("Access", "Your SSH keys");
         self.fill("Add a key", &[("Public key", KEY)], "Add key");
         browser.sees("SHA256:");
         browser.click("link", "Images");
         browser.click("link", "New machine from debian-13");
         browser.sees("will let in SSH");
         browser.click("checkbox", "Make a password for root, which is shown once");
+        browser.keys("combobox", "Flavor", "A size");
         browser.click(FOLD, "More disks");
         let fields =
             [("vCPUs", "2"), ("Memory", "3 GB"), ("Name of data disk 2", "logs"), ("Size of data disk 2", "1G")];
@@ -117,8 +118,10 @@ impl Desk {
             browser.sees(text);
         }
         self.shows("vm show web", "/access/ssh_keys", 1);
+        browser.click(FOLD, "More");
         self.fill("Clone", &[("Name of the clone", "twin")], "Create clone");
         browser.sees("twin running");
+        browser.click(FOLD, "More");
         self.fill("Make an image", &[("Image name", "golden")], "Make image");
         browser.sees("New machine from golden");
     }
@@ -251,6 +254,7 @@ impl Desk {
         browser.click("button", "Menu");
         browser.click("link", "Machines");
         browser.click("link", "twin");
+        browser.click(FOLD, "Power");
         browser.click("button", "Stop twin");
         browser.sees("twin stopped");
         browser.click("button", "Menu");

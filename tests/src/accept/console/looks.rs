@@ -17,9 +17,11 @@ const PAGES: &str = "/login / /vms /vms/new /vms/new?from=iso /vms/web /vms/web?
     /networks /subnets /networks/explain?from=spare&to=web&traffic=tcp/80 /security-groups /floating-ips /load-balancers \
     /load-balancers/new /load-balancers/shop /tasks /activity /bill /bill/invoice-1 /prices /ssh-keys /access /parameters \
     /api/images /nodes /nodes/node-2 /nodes/rebalance /tenants /recovery /quarantine /quorum /quorum/check /settings \
-    /volumes /volumes/new /volumes/db /volumes/scratch /storage-pools /storage-pools/fast /storage-pools/local";
+    /volumes /volumes/new /volumes/db /volumes/scratch /storage-pools /storage-pools/fast /storage-pools/local \
+    /search?text=e /vms?sort=-cpu /target-groups /scaling-groups /scaling-groups/herd /launch-templates /labels /key-pairs /access-keys \
+    /notifications /device-classes /node-runs /offsite";
 /// Width and height of a laptop's window, and of a phone's.
-const WINDOWS: [(u32, u32); 2] = [(1280, 860), (390, 844)];
+const WINDOWS: [(u32, u32); 2] = [(1280, 800), (390, 844)];
 const AXE: &str = "return axe.run().then((it) => it.violations.map((v) => `${v.id} at ${v.nodes[0].target}`))";
 
 pub(super) fn of_all_pages() -> Result<Seen, String> {
@@ -49,6 +51,8 @@ impl Desk {
              vm create spare {MACHINE} --node-label ssd --wait; vm stop spare --wait; vm add-disk spare logs 1G; \
              image import {iso} --name installer; image import {ext4} --name files --format raw; \
              vm create fresh --cdrom installer --disk 20G --network blue --wait; parameter set db/host 10.0.0.5; \
+             launch-template create plan --image debian-13 --flavor tiny; \
+             scaling-group create herd --template plan --network blue --min 1 --max 2; \
              backup schedule --all --at 02:30 --zone Europe/Berlin --keep-daily 7; node drain node-1 --no-wait"
         ));
     }

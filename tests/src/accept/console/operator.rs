@@ -28,6 +28,7 @@ impl Desk {
         let Self { browser, up, .. } = self;
         let host = if up.typed("vm show web")["node"] == "h3" { "h2" } else { "h3" };
         self.go("/vms/web");
+        browser.click(FOLD, "More");
         browser.click(FOLD, "Migrate");
         browser.keys("combobox", "To node", host);
         browser.click("button", "Migrate web");
@@ -40,7 +41,7 @@ impl Desk {
 
     fn sets_prices(&self) {
         let Self { browser, .. } = self;
-        browser.click("link", "Flavors and prices");
+        self.open_tab("Bill", "Flavors and prices");
         let flavor = [("Name", "roomy"), ("vCPUs", "2"), ("Memory", "4GiB"), ("Disk", "40GiB"), ("Weight", "2.5")];
         self.fill("New flavor", &flavor, "Create flavor");
         self.fill("Set the price", &[("Price of an hour", "0.02")], "Save price");
@@ -79,7 +80,7 @@ impl Desk {
         browser.keys("textbox", "Number of machines", "2");
         browser.keys("textbox", "Name", &format!("guest{ENTER}"));
         ["guest-1", "guest-2"].iter().for_each(|text| browser.sees(text));
-        browser.click("link", "Parameters");
+        self.open_tab("API", "Parameters");
         self.fill("Set a parameter", &[("Key", "db/host"), ("Value", "<b>one</b>")], "Save parameter");
         browser.sees("db/host <b>one</b>");
         browser.click("link", "Access");
@@ -95,7 +96,7 @@ impl Desk {
         self.go("/vms?tenant=acme");
         browser.click("link", "Lost");
         browser.sees("web lost");
-        browser.click("link", "Recovery");
+        self.open_tab("Nodes", "Recovery");
         browser.sees(&format!("{host} lost"));
         self.go("/vms/web?tenant=acme");
         browser.sees(&format!("(controller) lost with node {host}"));
@@ -109,7 +110,7 @@ impl Desk {
 
     fn connects_things(&self) {
         let Self { browser, .. } = self;
-        browser.click("link", "Floating IPs");
+        self.open_tab("Networks", "Floating IPs");
         self.fill("Change the pool", &[("Addresses", "203.0.113.10-203.0.113.20")], "Save pool");
         browser.sees("given from: 203.0.113.10-203.0.113.20.");
         browser.click("link", "Networks");
@@ -138,11 +139,11 @@ impl Desk {
     fn empties_the_quarantine(&self) {
         let Self { browser, .. } = self;
         self.expect("quarantine list", "/entries/0/name", "web");
-        browser.click("link", "Quarantine");
+        self.open_tab("Nodes", "Quarantine");
         browser.click(FOLD, "Save as an image");
         browser.retype("Image name", &format!("rescued{ENTER}"));
         browser.sees("New machine from rescued");
-        browser.click("link", "Quarantine");
+        self.open_tab("Nodes", "Quarantine");
         self.fill("Delete", &[("Type web to confirm", "web")], "Delete the disk");
         browser.sees("No disks set aside.");
     }
@@ -150,10 +151,10 @@ impl Desk {
     fn changes_the_hosts(&self, host: &str) {
         let Self { browser, up, .. } = self;
         browser.click("link", "Nodes");
-        self.fill("Add a host", &[], "Make the command");
+        self.fill("Add a node", &[], "Make the command");
         assert!(
             browser
-                .property("textbox", "Command for the new host", "value")
+                .property("textbox", "Command for the new node", "value")
                 .starts_with("trefoil setup --join trefoil-setup-")
         );
         browser.click("link", host);

@@ -101,7 +101,13 @@ async fn page(socket: PathBuf, token: String, after: u64) {
             let _ = timeout(Duration::from_secs(5), changed.notified()).await;
         }
     };
-    tokio::select! { () = watch => {} () = renew => {} }
+    let count = async {
+        loop {
+            get(&socket, &token, "/counts").await.read_to_end(&mut Vec::new()).await.expect("the counts");
+            sleep(Duration::from_secs(10)).await;
+        }
+    };
+    tokio::select! { () = count => {} () = watch => {} () = renew => {} }
 }
 
 async fn get(socket: &Path, token: &str, path: &str) -> BufReader<UnixStream> {

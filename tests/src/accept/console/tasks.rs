@@ -59,6 +59,12 @@ impl Desk {
         self.browser.click("button", button);
     }
 
+    /// Follows an entry of the menu, and one of its tabs.
+    pub(super) fn open_tab(&self, entry: &str, tab: &str) {
+        self.browser.click("link", entry);
+        self.browser.click("link", tab);
+    }
+
     fn a_member_makes_machines(&self, steps: &mut Steps) {
         let Self { browser, up, .. } = self;
         // 1. Sign in, without scripts.
@@ -86,7 +92,8 @@ impl Desk {
             browser.keys("textbox", "Name", &format!("1{ENTER}"));
             browser.sees("web-1 running");
         });
-        browser.sees("Start: not while it is running.");
+        browser.click(FOLD, "Power");
+        browser.sees("Power Stop web-1 Reboot web-1 Suspend web-1 Switch off");
         // 3. Type and paste on its console; a simulated guest echoes.
         self.task(steps, 3, || {
             browser.click("link", "Machines");
@@ -108,10 +115,11 @@ impl Desk {
         assert_eq!(browser.property("checkbox", "Select web-1", "checked"), "true", "a tick outlives updates");
         // 4. Find one by its address. The tabs keep the search.
         self.task(steps, 4, || {
-            browser.keys("searchbox", "Find a machine", &format!("0.0.5{ENTER}"));
-            browser.sees("Actions db running");
+            browser.keys("searchbox", "Search", &format!("0.0.5{ENTER}"));
+            browser.sees("db machine 10.0.0.5 running");
             assert!(!browser.text().contains("web-1"));
         });
+        browser.click("link", "List all such machines");
         browser.click("link", "Pending");
         browser.sees("Only machines with '0.0.5'. Remove this filter No machines.");
     }
@@ -139,6 +147,7 @@ impl Desk {
         });
         browser.click("link", "Machines");
         browser.click("link", "web-1");
+        browser.click(FOLD, "More");
         browser.click("button", "Back up web-1");
         browser.sees("ann backup create");
         let made = || Ok(up.typed("backup list")[0]["name"].as_str().map(str::to_owned));
@@ -151,6 +160,7 @@ impl Desk {
             browser.sees("web-1-restored running");
         });
         assert_eq!(up.typed("vm show web-1-restored")["image"], backup);
+        browser.click(FOLD, "More");
         self.fill("Delete", &[("Type web-1-restored to confirm", "web-1")], "Delete web-1-restored");
         browser.sees("Nothing was changed");
         browser.keys("textbox", "Type web-1-restored to confirm", &format!("-restored{ENTER}"));
@@ -193,7 +203,7 @@ impl Desk {
         self.fill("New security group", &[("Name", "default"), ("Rules", "icmp, tcp/443")], "Create security group");
         browser.click("button", "Remove icmp");
         browser.sees("default tcp/443");
-        browser.click("link", "Floating IPs");
+        self.open_tab("Networks", "Floating IPs");
         browser.click(FOLD, "New floating IP");
         browser.keys("combobox", "Machine", &format!("web-1{ENTER}"));
         browser.sees("203.0.113.10 web-1 tcp/443");
@@ -247,6 +257,8 @@ impl Desk {
 
     fn a_member_reverts_and_deletes_it(&self) {
         let Self { browser, up, .. } = self;
+        browser.sees("Recent changes");
+        browser.click(FOLD, "More");
         self.fill("Take a snapshot", &[("Snapshot name", "before")], "Take snapshot");
         browser.sees("ann snapshot create");
         browser.click("link", "Backups");
@@ -255,7 +267,11 @@ impl Desk {
         self.fill("Revert", &[("Type shed to confirm", "shed")], "Revert to before");
         browser.sees("ann backup restore --in-place shed done");
         browser.sees("Protection it cannot be deleted");
+        browser.click(FOLD, "More");
         browser.click("button", "Unprotect shed");
+        self.expect("vm show shed", "/protected", false);
+        self.go("/vms/shed");
+        browser.click(FOLD, "More");
         self.fill("Delete", &[("Type shed to confirm", "shed")], "Delete shed");
         browser.sees("Selected machines");
         browser.click("button", "Sign out");

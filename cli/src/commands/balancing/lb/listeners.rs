@@ -73,7 +73,13 @@ pub(super) async fn configure(args: ConfigureArgs, context: &Context) -> Result<
     let ConfigureArgs { lb, protect, security_groups, no_security_groups } = args;
     let omitting = context.omitting(&[("security_groups", security_groups.is_empty() && !no_security_groups)]);
     let protected = protect.map(|word| word == "yes");
-    let body = ConfigureBalancerRequest { tenant: context.tenant.clone(), name: lb.lb, protected, security_groups };
+    let body = ConfigureBalancerRequest {
+        tenant: context.tenant.clone(),
+        name: lb.lb,
+        protected,
+        security_groups,
+        subnets: Vec::new(),
+    };
     change!(omitting, configure_balancer, body)
 }
 

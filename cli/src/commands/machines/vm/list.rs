@@ -42,6 +42,9 @@ pub struct ListArgs {
     /// Only machines whose newest backup on another node is older than this, or that have none
     #[arg(long, value_name = "TIME", value_parser = duration)]
     no_backup_within: Option<Duration>,
+    /// Order: created, name, status, node, cpu or memory; a '-' before it reverses it
+    #[arg(long, allow_hyphen_values = true, conflicts_with = "deleted")]
+    sort: Option<String>,
     /// Instead, the tenant's machines that were deleted in the last hour
     #[arg(long, conflicts_with_all = ["node", "node_label", "status", "search", "image", "network", "no_backup_within", "watch"])]
     deleted: bool,
@@ -67,6 +70,7 @@ pub async fn run(args: ListArgs, context: &Context) -> Result<(), ApiError> {
         image: args.image.unwrap_or_default(),
         network: args.network.unwrap_or_default(),
         no_backup_within_millis: args.no_backup_within.map(millis),
+        sort: args.sort.unwrap_or_default(),
         stale: context.stale,
         ..ListVmsRequest::default()
     };

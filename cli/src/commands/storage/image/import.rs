@@ -117,6 +117,18 @@ pub(super) async fn run(args: ImportArgs, context: &Context) -> Result<(), ApiEr
     let header = header(&prepared.path(), prepared.found, name, needs, &progress, context)?;
     let image = upload(&prepared.path(), header, context.request, &progress, context).await?;
     drop(progress);
+    if let Some(labels) = entry.as_ref().map(|entry| entry.aws.labels(&image.id)).filter(|it| !it.is_empty()) {
+        let (id, body) = (api::client::new_request_id(), labels.request(&image.tenant));
+        match context.client.mutate(id, body, |mut stub, body| async move { stub.change_labels(body).await }).await {
+            Err(error) if error.code != "level-too-low" => {
+                crate::wait::note(
+                    context,
+                    &format!("AWS clients will not find it by its vendor's names: {}", error.message),
+                );
+            }
+            _ => {}
+        }
+    }
     context.print(&image, || {
         let nodes = if image.replicas.is_empty() { "no node yet".into() } else { image.replicas.join(", ") };
         format!("{} '{}' {} on {nodes}", image.id, image.name, size_text(image.size_bytes))

@@ -21,7 +21,9 @@ impl Service {
             let balancer = resolve::id::<Balancer>(state, caller, &body.tenant, &body.name)?;
             let names = omitted.given("security_groups", &body.security_groups);
             let groups = names.map(|names| security::groups(state, caller, &body.tenant, names)).transpose()?;
-            Ok(Command::Balancer(BalancerCommand::Configure { balancer, protected: body.protected, groups }))
+            let subnet = |name: &String| resolve::id::<model::Subnet>(state, caller, &body.tenant, name);
+            let subnets = body.subnets.iter().map(subnet).collect::<Result<_, _>>()?;
+            Ok(Command::Balancer(BalancerCommand::Configure { balancer, protected: body.protected, groups, subnets }))
         };
         self.changed("ConfigureBalancer", call, command, view::balancer).await
     }

@@ -2,8 +2,8 @@
 
 use api::proto;
 use model::{
-    ActivityEnd, GroupMember, LaunchTemplate, MemberStage, Network, Owned, ScalingActivity, ScalingGroup, State,
-    Subnet, SubnetId, TargetGroup, VmId,
+    ActivityEnd, GroupMember, LaunchTemplate, MemberStage, Network, Owned, Refresh, ScalingActivity, ScalingGroup,
+    State, Subnet, SubnetId, TargetGroup, VmId,
     health::{Grade, Health},
 };
 
@@ -48,6 +48,12 @@ pub(in crate::service) fn shown(state: &State, row: &ScalingGroup) -> proto::Sca
         health: view::health(health(state, row)),
         created_at_millis: row.created_at.0,
         labels: label::view(state, row),
+        refreshes: row.refreshes.iter().rev().map(|it| refresh(row, it)).collect(),
+        refresh_bounds: row
+            .refresh_bounds
+            .map(|it| proto::RefreshBounds { min_percent: it.min_percent, max_percent: it.max_percent }),
+        lifetime_millis: row.lifetime_millis,
+        suspended: row.suspended.iter().cloned().collect(),
     }
 }
 
@@ -67,6 +73,8 @@ fn member(state: &State, id: VmId, member: &GroupMember) -> proto::GroupMember {
         name: vm.map(|vm| vm.name.clone()).unwrap_or_default(),
         stage: member.stage.to_string(),
         protected: member.protected,
+        since_millis: member.since.0,
+        on_trial: member.on_trial && member.stage.stays(),
         template: Some(part::<LaunchTemplate>(state, member.template)),
         version: member.version,
         flavor: vm.map(|vm| vm.flavor.clone()).unwrap_or_default(),
@@ -75,17 +83,67 @@ fn member(state: &State, id: VmId, member: &GroupMember) -> proto::GroupMember {
     }
 }
 
-fn activity(state: &State, it: &ScalingActivity) -> proto::ScalingActivity {
-    let waits_for = || it.vm.and_then(|vm| state.vms().get(&vm)).map(|vm| vm.reason.clone()).unwrap_or_default();
-    let (word, reason) = match it.end.as_ref().map(|(_, end)| end) {
+fn outcome(end: Option<&ActivityEnd>, waits_for: impl FnOnce() -> String) -> (&'static str, String) {
+    match end {
         None => ("under-way", waits_for()),
         Some(ActivityEnd::Done) => ("done", String::new()),
         Some(ActivityEnd::Cancelled) => ("cancelled", String::new()),
         Some(ActivityEnd::Failed(reason)) => ("failed", reason.clone()),
-    };
+    }
+}
+
+pub(in crate::service) fn refresh(row: &ScalingGroup, it: &Refresh) -> proto::Refresh {
+    let suspended = ["refresh", "launch", "delete"].into_iter().find(|process| !row.does(process));
+    let waits_for =
+        || match (row.members.iter().find(|(_, it)| it.on_trial && it.stage.stays()), &row.failure, suspended) {
+            (Some((vm, member)), ..) if member.stage == MemberStage::Launching => format!("{vm} must start"),
+            (Some((vm, _)), ..) => format!("{vm} must warm up and pass its checks"),
+            (_, Some(failure), _) => failure.reason.clone(),
+            (.., Some(process)) => format!("'{process}' is suspended"),
+            _ if it.checkpoints_reached > 0 => {
+                format!("it pauses until {} UTC", api::moment::moment_text(it.paused_until.0))
+            }
+            _ => String::new(),
+        };
+    let ((word, reason), options) = (outcome(it.end.as_ref().map(|it| &it.1), waits_for), &it.options);
+    proto::Refresh {
+        number: it.number,
+        state: word.into(),
+        reason,
+        total: it.total,
+        replaced: it.total - row.left_by(it).count() as u32,
+        started_at_millis: it.started_at.0,
+        ended_at_millis: it.end.as_ref().map_or(0, |(at, _)| at.0),
+        by_lifetime: it.by_lifetime,
+        request: Some(proto::RefreshRequest {
+            template: options.template.map(|it| it.0.to_string()),
+            version: options.template.map(|it| it.1.to_string()),
+            min_percent: Some(options.bounds.min_percent),
+            max_percent: Some(options.bounds.max_percent),
+            warmup_millis: Some(options.warmup_millis),
+            limit_millis: Some(options.limit_millis),
+            skips_matching: options.skips_matching,
+            replaces_protected: options.replaces_protected,
+            checkpoints: options.checkpoints.clone(),
+            pause_millis: Some(options.pause_millis),
+            ..Default::default()
+        }),
+    }
+}
+
+fn activity(state: &State, it: &ScalingActivity) -> proto::ScalingActivity {
+    let waits_for = || it.vm.and_then(|vm| state.vms().get(&vm)).map(|vm| vm.reason.clone()).unwrap_or_default();
+    let (word, reason) = outcome(it.end.as_ref().map(|it| &it.1), waits_for);
     proto::ScalingActivity {
         number: it.number,
-        kind: if it.is_launch { "launch" } else { "delete" }.into(),
+        kind: if it.is_launch {
+            "launch"
+        } else if it.is_release {
+            "release"
+        } else {
+            "delete"
+        }
+        .into(),
         vm: it.vm.map(|vm| vm.to_string()).unwrap_or_default(),
         cause: it.cause.clone(),
         state: word.into(),
@@ -106,6 +164,7 @@ fn health(state: &State, row: &ScalingGroup) -> Health {
             remedy = format!("Mend the cause; then 'trefoil scaling-group set {}' lets it try again.", row.name);
             (if serving == 0 { Grade::Down } else { Grade::Degraded }, format!("{count}, and it has halted: {why}"))
         }
+        _ if row.refresh().is_some() => (Grade::Changing, "its members are being replaced".into()),
         _ if serving < desired || row.members.values().any(|it| it.stage != MemberStage::InService) => {
             (Grade::Changing, count)
         }

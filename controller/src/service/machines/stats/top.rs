@@ -4,13 +4,14 @@ use std::{cmp::Reverse, collections::BinaryHeap};
 
 use api::{error::ApiError, proto, stats::SORTS};
 use model::{
-    NodeId, Owned, State, TenantId, Vm, VmId,
+    Owned, State, Vm, VmId,
     telemetry::{Bottleneck, Limits, Metric, Subject},
 };
 
 use super::{is_on, present_use, shown, unit_of};
 use crate::{
     core::Core,
+    service::machines::list::candidates,
     service::{Service, call::Call, page, resolve},
 };
 
@@ -82,20 +83,6 @@ fn ranked(sort: &str) -> Result<&'static [Metric], ApiError> {
     let unknown =
         || ApiError::invalid(format!("sort is '{sort:.40}', but must be one of {}", SORTS.join(", "))).about("sort");
     place.map(|place| RANKED[place]).ok_or_else(unknown)
-}
-
-/// Iterates over the machines after `last` that the narrowest index has, in the order of their ids.
-fn candidates(
-    state: &State,
-    tenant: Option<TenantId>,
-    node: Option<NodeId>,
-    last: VmId,
-) -> Box<dyn Iterator<Item = &Vm> + '_> {
-    match (node, tenant) {
-        (Some(node), _) => Box::new(state.vms_on_node(node).filter(move |vm| vm.id > last)),
-        (None, Some(tenant)) => Box::new(state.owned_after::<model::Vm>(tenant, last)),
-        (None, None) => Box::new(state.vms().range(VmId(last.0 + 1)..).map(|(_, vm)| vm)),
-    }
 }
 
 fn row(core: &Core, state: &State, vm: &Vm, now_millis: u64) -> Option<proto::TopVm> {

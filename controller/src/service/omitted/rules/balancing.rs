@@ -33,6 +33,7 @@ pub(super) fn rows() -> Vec<Row> {
         ("CreateGroupBalancer", "public", Means("no")),
         ("CreateGroupBalancer", "floating_ip", Means("a new one, if it is public")),
         ("ConfigureBalancer", "protected security_groups", Kept),
+        ("ConfigureBalancer", "subnets", Means("as it is")),
         ("CreateListener", "port target_group", Required),
         ("CreateListener", "labels", Means("none")),
         ("CreateListener", "listener", Unused),

@@ -48,7 +48,15 @@ pub(super) fn rows() -> Vec<Row> {
         (groups, "policy.only_grows policy.paused", Means("no")),
         (groups, "policy.warmup_millis", Means("as the group says")),
         ("RemoveGroupMembers", "vms", Required),
-        ("RemoveGroupMembers", "shrink", Means("no")),
+        ("RemoveGroupMembers", "shrink keep", Means("no")),
+        (groups, "suspend resume", Means("none")),
+        (groups, "refresh_bounds.min_percent refresh_bounds.max_percent", Means("0")),
+        ("CreateScalingGroup", "refresh_bounds lifetime_millis", Means("none")),
+        ("ChangeScalingGroup", "refresh_bounds lifetime_millis", Means("no change")),
+        ("RefreshScalingGroup", "template version min_percent max_percent warmup_millis", Means("as the group says")),
+        ("RefreshScalingGroup", "limit_millis pause_millis", Means("10 minutes")),
+        ("RefreshScalingGroup", "skips_matching replaces_protected", Means("no")),
+        ("RefreshScalingGroup", "checkpoints", Means("none")),
         ("DeleteScalingGroup", "force", Means("no")),
     ]
 }

@@ -161,8 +161,26 @@ impl State {
         id: BalancerId,
         protected: Option<bool>,
         groups: Option<&[SecurityGroupId]>,
+        subnets: &[crate::SubnetId],
     ) -> Applied {
-        let row = self.visible::<Balancer>(m, id)?.clone();
+        let mut row = self.visible::<Balancer>(m, id)?.clone();
+        if !subnets.is_empty() {
+            let (_, mut front) = self.with_front(m, id)?;
+            let asked = NewFront { subnets: subnets.into(), ..NewFront::default() };
+            self.subnets_for_balancing(self.network_for_balancing(row.tenant, row.network)?, &asked)?;
+            let subnet_of = |vm| self.subnet_of(self.vms.get(&vm)?);
+            if let Some(held) = row.directors().filter_map(subnet_of).find(|it| !subnets.contains(&it.id)) {
+                return Err(check::invalid(
+                    "subnets",
+                    format!("without {}", held.id),
+                    "a list with the subnets of its directors",
+                ));
+            }
+            front.subnets.retain(|it| subnets.contains(it));
+            let new: Vec<_> = subnets.iter().filter(|it| !front.subnets.contains(it)).collect();
+            front.subnets.extend(new);
+            row.front = Some(front);
+        }
         if let Some(groups) = groups {
             self.set_vm_groups(m, row.director, groups)?;
         }

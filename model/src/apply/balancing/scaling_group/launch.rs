@@ -35,11 +35,14 @@ impl State {
         m: EntryContext,
         row: &ScalingGroup,
     ) -> Result<(VmId, GroupMember), Rejection> {
-        let template = self.visible::<LaunchTemplate>(m, row.template)?;
-        let (version, found) = self.version_of(template, row.version)?;
+        let pinned = row.refresh().map(|it| (it.launches.0, crate::VersionChoice::Number(it.launches.1)));
+        let (template, choice) = pinned.unwrap_or((row.template, row.version));
+        let (version, found) = self.version_of(self.visible::<LaunchTemplate>(m, template)?, choice)?;
         let machine = found.machine.clone();
         let mut subnets: Vec<Option<SubnetId>> = row.subnets.iter().copied().map(Some).collect();
-        subnets.sort_by_key(|id| row.members.values().filter(|it| it.stage.stays() && it.subnet == *id).count());
+        let lasts =
+            |vm: &VmId, it: &GroupMember| it.stage.stays() && row.refresh().is_none_or(|it| !it.old.contains(vm));
+        subnets.sort_by_key(|id| row.members.iter().filter(|(vm, it)| lasts(vm, it) && it.subnet == *id).count());
         let actor = member_of(row);
         let mut subnets = subnets.into_iter();
         let mut subnet = subnets.next().flatten();
@@ -47,11 +50,11 @@ impl State {
             let command = self.creation(row, version, &machine, subnet)?;
             match self.dispatch(EntryContext { actor: &actor, ..m }, &command) {
                 Ok(Reply::Vm(vm)) => {
-                    let (template, network, protected) = (row.template, row.network, row.protects_new);
+                    let (network, protected, on_trial) = (row.network, row.protects_new, pinned.is_some());
                     let stage = MemberStage::Launching;
                     return Ok((
                         vm,
-                        GroupMember { template, version, network, subnet, stage, since: m.now, protected },
+                        GroupMember { template, version, network, subnet, stage, since: m.now, protected, on_trial },
                     ));
                 }
                 Ok(reply) => return Err(Rejection::Stale(format!("the creation of a machine replied '{reply}'"))),
@@ -124,7 +127,10 @@ impl State {
                 ScalingGroup::LABEL,
                 Some(self.title_of(row)).filter(|title| !title.is_empty()).unwrap_or(&row.name).to_owned(),
             ),
-            ("aws:ec2launchtemplate:id", self.long_name(Noun::LaunchTemplate, row.template.0)),
+            (
+                "aws:ec2launchtemplate:id",
+                self.long_name(Noun::LaunchTemplate, row.refresh().map_or(row.template, |it| it.launches.0).0),
+            ),
             ("aws:ec2launchtemplate:version", version.to_string()),
         ];
         let room = Labels::MOST.saturating_sub(labels.keys().filter(|key| !key.starts_with(Labels::HIDDEN)).count());

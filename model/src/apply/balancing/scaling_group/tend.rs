@@ -17,12 +17,29 @@ impl ScalingGroup {
             self.activities.remove(0);
         }
         let cause = check::printable(cause);
-        self.activities.push(ScalingActivity { number, is_launch, vm, cause, started_at: now, end: None });
+        self.activities.push(ScalingActivity {
+            number,
+            is_launch,
+            vm,
+            cause,
+            started_at: now,
+            end: None,
+            is_release: false,
+        });
     }
 
     fn finish(&mut self, now: Timestamp, vm: Option<VmId>, end: ActivityEnd) {
         if let Some(open) = self.activities.iter_mut().rfind(|it| it.vm == vm && it.end.is_none()) {
             open.end = Some((now, end));
+        }
+    }
+
+    /// Forgets a member that was dismissed, so that its machine stays.
+    pub(super) fn release(&mut self, now: Timestamp, vm: VmId) {
+        self.members.remove(&vm);
+        self.finish(now, Some(vm), ActivityEnd::Done);
+        if let Some(last) = self.activities.last_mut() {
+            last.is_release = true;
         }
     }
 
@@ -39,6 +56,9 @@ impl ScalingGroup {
     }
 
     fn size_as_cause(&self) -> String {
+        if let Some(refresh) = self.refresh() {
+            return format!("refresh {} replaces members", refresh.number);
+        }
         let present = self.members.values().filter(|it| it.stage.stays() && self.has_place_for(it)).count();
         format!("the group has {present} machines in its subnets, and should have {}", self.desired)
     }
@@ -57,7 +77,25 @@ impl State {
                     if row.members.get(&vm).is_some_and(|member| member.stage == MemberStage::Launching) {
                         row.fail(m.now, Some(vm), &format!("{vm} never ran: {why}"));
                     }
+                    // Its launch has succeeded, so the group would not count this failure, and try for ever.
+                    let fails =
+                        row.members.get(&vm).is_some_and(|it| it.on_trial && it.stage == MemberStage::InService);
                     self.dismiss(m, &mut row, vm, &why, true);
+                    if fails {
+                        self.end_refresh(
+                            m,
+                            &mut row,
+                            ActivityEnd::Failed(check::printable(&format!("{vm} was new, and {why}"))),
+                        );
+                    }
+                }
+                Some(Upkeep::Expire) => self.refresh_expired(m, &mut row),
+                Some(Upkeep::EndRefresh(end)) => self.end_refresh(m, &mut row, end),
+                Some(Upkeep::Checkpoint) => {
+                    if let Some(refresh) = row.refreshes.last_mut() {
+                        refresh.checkpoints_reached += 1;
+                        refresh.paused_until = m.now.plus_millis(refresh.options.pause_millis);
+                    }
                 }
                 Some(Upkeep::Retire(vm)) => {
                     let cause = row.size_as_cause();
@@ -93,7 +131,7 @@ impl State {
     }
 
     fn put_into_service(&mut self, m: EntryContext, row: &mut ScalingGroup, vm: VmId) {
-        let is_here = row.members.get(&vm).is_some_and(|member| member.network == row.network);
+        let is_here = row.members.get(&vm).is_some_and(|member| member.network == row.network) && row.does("attach");
         let groups: Vec<_> =
             row.target_groups.iter().copied().filter(|id| is_here && self.target_groups.contains(id)).collect();
         if let Err(refusal) = groups.into_iter().try_for_each(|id| self.add_target(m, id, vm)) {

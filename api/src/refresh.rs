@@ -1,0 +1,23 @@
+//! Describes the refresh of a scaling group, for the command line and the console.
+
+use std::fmt;
+
+use crate::proto::Refresh;
+
+impl Refresh {
+    pub fn is_under_way(&self) -> bool {
+        self.state == "under-way"
+    }
+
+    /// Is 100 only at the end: the last old member may go before its successor serves.
+    pub fn percent(&self) -> u32 {
+        (self.replaced * 100).checked_div(self.total).unwrap_or(100).min(if self.state == "done" { 100 } else { 99 })
+    }
+}
+
+impl fmt::Display for Refresh {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}, {} of {} members replaced", self.state.replace('-', " "), self.replaced, self.total)?;
+        if self.reason.is_empty() { Ok(()) } else { write!(f, ": {}", self.reason) }
+    }
+}

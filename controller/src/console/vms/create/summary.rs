@@ -1,0 +1,99 @@
+//! What a new machine will be and cost. `summary.js` asks for it again with the form's values in the query.
+
+use api::{proto, quantity, size_text};
+use maud::{Markup, html};
+
+use super::{FREE_SIZE, Offer};
+use crate::console::{
+    Visit,
+    widget::{facts, monthly, or},
+};
+
+const GIB: u64 = 1 << 30;
+/// A flavor without a disk size includes its image's, up to this.
+const MOST_INCLUDED: u64 = 10 * GIB;
+
+pub(super) async fn draw(visit: &Visit<'_>, offer: &Offer, is_blank: bool) -> Markup {
+    let value = |name: &str| visit.sent(name).unwrap_or(visit.asked(name));
+    let usual =
+        offer.images.iter().find(|it| it.name == offer.defaults.image).or(offer.images.first()).filter(|_| !is_blank);
+    let image = offer.images.iter().find(|it| it.id == value("image")).or(offer.backup()).or(usual);
+    // The default flavor gives way to a larger one if the image needs that.
+    let asked = proto::GetVmDefaultsRequest {
+        tenant: visit.tenant().unwrap_or_default().into(),
+        image: image.map(|it| it.id.clone()).unwrap_or_default(),
+    };
+    let defaults: proto::VmDefaults =
+        visit.read("GetVmDefaults", asked).await.unwrap_or_else(|_| offer.defaults.clone());
+    let (size, price) =
+        priced(offer, &defaults, image, value).unwrap_or_else(|| ("not complete".into(), String::new()));
+    let sent = visit.form.iter().filter(|it| it.0 == "security_groups").map(|it| it.1.as_str());
+    let mut groups: Vec<&str> =
+        sent.chain(visit.asked("security_groups").split(',')).filter(|it| !it.is_empty()).collect();
+    if groups.is_empty() {
+        groups = offer.origin().map(|had| had.security_groups.iter().map(String::as_str).collect()).unwrap_or_default();
+        groups.extend(groups.is_empty().then_some("default"));
+    }
+    let rules: Vec<&str> =
+        offer.groups.iter().filter(|it| groups.contains(&it.0.as_str())).map(|it| it.1.as_str()).collect();
+    let lets_in = match rules.is_empty() {
+        true if defaults.makes_network => "SSH, ping and your other machines".into(),
+        true if !offer.subnets.is_empty() => "what its network's default group says".into(),
+        _ => or(&rules.join("; "), "nothing").to_owned(),
+    };
+    let has = |name| !value(name).trim().is_empty();
+    let has_key = has("ssh_keys") || has("key_pair") || !(defaults.ssh_keys.is_empty() || has("no_ssh_keys"));
+    let login = match () {
+        () if is_blank => "on its screen",
+        () if offer.backup().is_some() => "as on its machine",
+        () if has_key && !lets_in.ends_with("nothing") => "by an SSH key",
+        () if has("password") => "on its console, as root",
+        () if has("user_data") => "as its user data says",
+        () => "",
+    };
+    html! { div #summary aria-live="polite" {
+        (facts(&[("Size", size), ("A month", price), ("Lets in", lets_in), ("Log in", login.into())]))
+        @if login.is_empty() {
+            p.notice { "There will be no way in. " @if has_key { "Let SSH in" } @else { "Give it an SSH key" } ", or make a password." }
+        }
+    } }
+}
+
+/// Describes the size, and what it costs while it runs. `None` while a value is missing or wrong.
+fn priced<'a>(
+    offer: &Offer,
+    rates: &proto::VmDefaults,
+    image: Option<&proto::Image>,
+    value: impl Fn(&str) -> &'a str,
+) -> Option<(String, String)> {
+    let bytes =
+        |name: &str| if value(name).trim().is_empty() { Some(0) } else { quantity::size(value(name).trim()).ok() };
+    let cost = |bytes: u64, rate: u64| u64::try_from(u128::from(bytes) * u128::from(rate) / u128::from(GIB)).ok();
+    let flavor = |name: &str| offer.sizes.iter().find(|it| it.name == name).cloned();
+    let free = |vcpus: u64, memory_bytes| {
+        let nano_per_hour = vcpus
+            .checked_mul(rates.nano_per_vcpu_hour)?
+            .checked_add(cost(memory_bytes, rates.nano_per_memory_gib_hour)?)?;
+        (memory_bytes > 0).then(|| proto::Flavor { vcpus, memory_bytes, nano_per_hour, ..Default::default() })
+    };
+    let size = match (value("flavor"), offer.origin()) {
+        (FREE_SIZE, _) => free(value("vcpus").trim().parse().ok()?, bytes("memory_bytes")?),
+        ("", Some(had)) => flavor(&had.flavor).or_else(|| free(had.vcpus, had.memory_bytes)),
+        (name, _) => flavor(or(name, &rates.flavor)),
+    }?;
+    let least = image.map_or(0, |it| it.virtual_bytes);
+    let root = Some(bytes("disk_bytes")?).filter(|it| *it > 0).unwrap_or(size.disk_bytes).max(least);
+    let disks = (0..super::DATA_DISKS)
+        .try_fold(root, |sum, at| sum.checked_add(bytes(&format!("data_disks.{at}.size_bytes"))?))?;
+    let included =
+        if size.disk_bytes == 0 && !size.name.is_empty() { least.min(MOST_INCLUDED) } else { size.disk_bytes };
+    let hour = size.nano_per_hour.checked_add(cost(disks.saturating_sub(included), rates.nano_per_disk_gib_hour)?)?;
+    let count: u64 = or(value("_count").trim(), "1").parse().ok()?;
+    let more =
+        if offer.pools.len() > 1 || !value("devices").is_empty() { ", with local disks and no devices" } else { "" };
+    let times = if count == 1 { String::new() } else { format!("{count} × ") };
+    Some((
+        format!("{times}{} vCPU, {} of memory, {} of disk", size.vcpus, size_text(size.memory_bytes), size_text(disks)),
+        format!("{}{more}", monthly(hour.checked_mul(count)?)),
+    ))
+}

@@ -1,0 +1,72 @@
+//! Finds the next step of a refresh (ADR 0125).
+
+use super::Upkeep;
+use crate::{
+    ActivityEnd, GroupMember, MemberStage, Refresh, ScalingGroup, State, Timestamp, Vm, VmId, quantity::duration_text,
+};
+
+/// The time after a refresh that did not finish in which no member is replaced for its age.
+const RETRY_MILLIS: u64 = 3_600_000;
+
+impl ScalingGroup {
+    /// Iterates over the members that have reached their lifetime.
+    pub(crate) fn expired(&self, now: Timestamp) -> impl Iterator<Item = VmId> {
+        let last = self.refreshes.last().and_then(|it| it.end.as_ref());
+        let waits = last.is_some_and(|(at, end)| *end != ActivityEnd::Done && now.millis_since(*at) < RETRY_MILLIS);
+        let is_on = self.lifetime_millis > 0 && !waits && self.does("refresh");
+        let is_old = move |it: &GroupMember| {
+            it.stage == MemberStage::InService && now.millis_since(it.since) >= self.lifetime_millis
+        };
+        self.members
+            .iter()
+            .take_while(move |_| is_on)
+            .filter(move |(_, it)| !it.protected && is_old(it))
+            .map(|(vm, _)| *vm)
+    }
+}
+
+impl State {
+    pub(super) fn step_of_refresh(&self, row: &ScalingGroup, refresh: &Refresh, now: Timestamp) -> Option<Upkeep> {
+        if let Some(why) = self.failure_of(row, refresh, now) {
+            return Some(Upkeep::EndRefresh(ActivityEnd::Failed(why)));
+        }
+        let (options, desired) = (&refresh.options, row.desired as usize);
+        let ((least, most), old) = (options.bounds.of(row.desired), row.left_by(refresh).collect::<Vec<_>>());
+        let staying = || row.members.iter().filter(|(_, it)| it.stage.stays());
+        let is_paused = now < refresh.paused_until || !row.does("refresh");
+        let checkpoint = options.checkpoints.get(refresh.checkpoints_reached as usize).copied().unwrap_or(100);
+        let kept = if is_paused { old.len() } else { (refresh.total * (100 - checkpoint) / 100) as usize };
+        let (due, size) = (old.len().saturating_sub(kept), staying().count());
+        let serves = |vm: &VmId| {
+            let member = &row.members[vm];
+            member.stage == MemberStage::InService
+                && !member.on_trial
+                && self.vms().get(vm).is_some_and(Vm::keeps_running)
+        };
+        if size - due < desired && size < most && row.may_launch(now) {
+            return Some(Upkeep::Launch);
+        }
+        // While launches fail, an old member would get no successor.
+        if due > 0 && row.does("delete") && (size > desired || row.failure.is_none() && row.does("launch")) {
+            let has_spare = staying().filter(|(vm, _)| serves(vm)).count() > least;
+            let next = old.iter().find(|vm| !serves(vm)).or(old.first().filter(|_| has_spare));
+            return next.copied().map(Upkeep::Retire);
+        }
+        let is_reached = due == 0 && !is_paused && size >= desired && staying().all(|(_, it)| !it.on_trial);
+        let is_last = old.is_empty() || refresh.checkpoints_reached as usize + 1 >= options.checkpoints.len();
+        is_reached.then_some(if is_last { Upkeep::EndRefresh(ActivityEnd::Done) } else { Upkeep::Checkpoint })
+    }
+
+    fn failure_of(&self, row: &ScalingGroup, refresh: &Refresh, now: Timestamp) -> Option<String> {
+        let limit = refresh.options.warmup_millis + refresh.options.limit_millis;
+        let is_late = |it: &GroupMember| it.on_trial && it.stage.stays() && now.millis_since(it.since) > limit;
+        let late = row.members.iter().find(|(_, it)| is_late(it)).map(|(vm, it)| match it.stage {
+            MemberStage::Launching => {
+                let reason = self.vms().get(vm).map_or("", |vm| &vm.reason);
+                format!("{vm} did not start within {}. {reason}", duration_text(limit)).trim_end_matches(". ").into()
+            }
+            _ => format!("{vm} did not pass the checks of its target groups within {}", duration_text(limit)),
+        });
+        late.or_else(|| row.halted().map(str::to_owned))
+    }
+}
