@@ -50,7 +50,7 @@ const ALL_BLAMED_AFTER_NANOS: u64 = 10 * BLAMED_AFTER_NANOS;
 /// Returns everything that should be proposed at `now` (the leader's wall clock).
 pub fn plan(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command> {
     let mut commands = watch(state, telemetry);
-    commands.extend(press(state, now));
+    commands.extend(press(state, telemetry, now));
     commands.extend(tend(state, now));
     commands.extend(mend(state, telemetry, now));
     commands.extend(work(state, telemetry, now));
@@ -71,10 +71,10 @@ pub fn watch(state: &State, telemetry: &Telemetry) -> Vec<Command> {
 }
 
 /// Plans the urgent work: VMs on lost nodes, and deadlines. Looks at nothing else.
-pub fn press(state: &State, now: Timestamp) -> Vec<Command> {
+pub fn press(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command> {
     let mut commands = recover(state);
     commands.extend(release(state, now));
-    commands.extend(due(state, now));
+    commands.extend(due(state, telemetry, now));
     commands.extend(jobs::overdue(state, now));
     commands.extend(gateways::lingered(state, now));
     commands.into_iter().collect()
@@ -197,19 +197,29 @@ fn release(state: &State, now: Timestamp) -> Vec<Command> {
 }
 
 /// Finds deadlines that passed, back-offs that ended and backups that are due.
-fn due(state: &State, now: Timestamp) -> Vec<Command> {
-    let passed = state.index.due.iter().take_while(|(at, _)| *at <= now).take(BATCH);
+fn due(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command> {
+    let passed = state.index.due.iter().take_while(|(at, _)| *at <= now);
     let judge = |(at, vm): &(Timestamp, VmId)| {
         let row = state.vms().get(vm)?;
         Some(if row.deadline == Some(*at) {
-            Command::Vm(VmCommand::Expire { vm: *vm })
+            (!advances(state, telemetry, row)).then_some(Command::Vm(VmCommand::Expire { vm: *vm }))?
         } else if row.retry_at == Some(*at) {
             Command::Vm(VmCommand::Retry { vm: *vm })
         } else {
             Command::Vm(VmCommand::BackUpDue { vm: *vm })
         })
     };
-    passed.filter_map(judge).collect()
+    passed.filter_map(judge).take(BATCH).collect()
+}
+
+/// A copy takes as long as its bytes need, so its limit is for the time without progress.
+fn advances(state: &State, telemetry: &Telemetry, vm: &crate::Vm) -> bool {
+    let limit = match vm.status() {
+        crate::Status::Migrating => crate::setting::MIGRATE_DEADLINE,
+        crate::Status::Creating | crate::Status::Starting => crate::setting::CREATE_DEADLINE,
+        _ => return false,
+    };
+    vm.placement.is_some_and(|it| telemetry.has_advanced(it.node, vm.id, state.setting(limit)))
 }
 
 /// Places each waiting VM on the least loaded node with room, or records why there is no such node. Tenants are served round-robin.

@@ -145,7 +145,13 @@ pub const SETTINGS: &[Setting] = &[
     setting(BILL_VCPU, 500, 0, 1_000_000, "weight of each vCPU of a machine with a free size, in thousandths"),
     setting(BILL_MEMORY, 400, 0, 1_000_000, "weight of the memory of a machine with a free size, in thousandths a GiB"),
     setting(INVOICE_MONTHLY, 1, 0, 1, "1: once a seller is set, each tenant gets an invoice when a month ends (UTC)"),
-    setting(CREATE_DEADLINE, 10 * MINUTE, 1000, DAY, "how long a creation may take on its node"),
+    setting(
+        CREATE_DEADLINE,
+        10 * MINUTE,
+        1000,
+        DAY,
+        "how long a creation may take on its node, or go without a further percent",
+    ),
     setting(
         CHANGE_DEADLINE,
         3 * MINUTE,
@@ -153,7 +159,13 @@ pub const SETTINGS: &[Setting] = &[
         DAY,
         "how long suspend, resume, start, stop or reboot (both beyond their grace) may take",
     ),
-    setting(MIGRATE_DEADLINE, 60 * MINUTE, 1000, DAY, "how long a machine may be on its way to another node"),
+    setting(
+        MIGRATE_DEADLINE,
+        60 * MINUTE,
+        1000,
+        DAY,
+        "how long a move to another node may go without a further percent",
+    ),
     setting(
         MOVES_AT_ONCE,
         2,

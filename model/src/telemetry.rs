@@ -106,6 +106,24 @@ impl Telemetry {
         (heard.status, heard.status_at) = (status.clone(), self.clock);
     }
 
+    /// Records what a host says of all its machines.
+    pub fn note_vms(&mut self, node: NodeId, vms: BTreeMap<VmId, VmStatus>) {
+        let heard = self.nodes.entry(node).or_default();
+        let advance = |status: &VmStatus| {
+            let percent = status.progress.as_ref()?.percent;
+            let before = heard.advances.get(&status.vm).copied().unwrap_or((percent, None));
+            Some((status.vm, if percent > before.0 { (percent, Some(self.clock)) } else { before }))
+        };
+        heard.advances = vms.values().filter_map(advance).collect();
+        heard.vms = vms;
+    }
+
+    /// Returns whether a creation or a move has reached a new percent within this time. That cannot go on for ever.
+    pub fn has_advanced(&self, node: NodeId, vm: VmId, within_millis: u64) -> bool {
+        let at = self.nodes.get(&node).and_then(|heard| heard.advances.get(&vm)?.1);
+        at.is_some_and(|at| self.clock.saturating_sub(at) / 1_000_000 < within_millis)
+    }
+
     /// Returns the space of a Ceph pool; `None` if no host has told it within two minutes.
     pub fn pool_space(&self, pool: crate::StoragePoolId) -> Option<PoolSpace> {
         let (space, at) = self.pools.get(&pool)?;
@@ -219,6 +237,8 @@ pub struct Heard {
     pub vms: BTreeMap<VmId, VmStatus>,
     pub saturation: Saturation,
     pub demands: demand::Demands,
+    /// The highest percent of each machine that is being made or moved, and when that last rose.
+    pub advances: BTreeMap<VmId, (u8, Option<u64>)>,
 }
 
 /// A host's status as its heartbeats carry it.

@@ -15,6 +15,7 @@ mod bridges;
 mod capacity;
 mod careful;
 mod chains;
+mod deadlines;
 mod everyday;
 mod floating;
 mod gateways;

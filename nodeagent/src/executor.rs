@@ -58,7 +58,7 @@ mod volumes;
 const SCAN_PERIOD: Duration = Duration::from_secs(5);
 /// Pause between scans while the host is busy, or waits for a guest or a retry.
 const BUSY_SCAN_PERIOD: Duration = Duration::from_secs(1);
-/// Timeout for a migration, and for a backup that does not advance. A backup may wait for hours, for its pool or its turn.
+/// Timeout for a migration or a backup that does not advance. A backup may wait for hours, for its pool or its turn.
 const COPY_LIMIT: Duration = Duration::from_secs(24 * 3600);
 /// Timeout for a storage job. It is enough to copy the largest volume at 30 MB/s.
 const JOB_LIMIT: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -235,7 +235,8 @@ impl Executor {
             }
             _ => None,
         };
-        let job = if matches!(step, Step::BackUp { .. }) { Job::while_advancing } else { Job::new };
+        let job =
+            if matches!(step, Step::BackUp { .. } | Step::Migrate { .. }) { Job::while_advancing } else { Job::new };
         let job = limit.map(|limit| Arc::new(job(limit)));
         self.jobs.extend(step.subject().zip(job.clone()));
         match (step.subject(), job.clone()) {

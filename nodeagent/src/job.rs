@@ -2,14 +2,16 @@
 
 use std::{
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
 
+use api::size_text;
+use storage::images::{ImageError, ImageStore};
+
 /// Shared between the thread that works and those that watch it.
-#[derive(Debug)]
 pub struct Job {
     deadline: Mutex<Instant>,
     /// The time that each advance gives the job anew.
@@ -17,6 +19,9 @@ pub struct Job {
     cancelled: AtomicBool,
     done_bytes: AtomicU64,
     total_bytes: AtomicU64,
+    /// The store whose reserve the job must leave free, and what its host is called.
+    reserve: OnceLock<(ImageStore, String)>,
+    no_room: OnceLock<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,6 +40,8 @@ impl Job {
             cancelled: AtomicBool::new(false),
             done_bytes: AtomicU64::new(0),
             total_bytes: AtomicU64::new(0),
+            reserve: OnceLock::new(),
+            no_room: OnceLock::new(),
         }
     }
 
@@ -76,14 +83,32 @@ impl Job {
         }
     }
 
+    /// Has a job that writes on this host end at the store's reserve, because guests whose disks cannot grow are paused.
+    pub(crate) fn keep_reserve(&self, store: &ImageStore, host: impl ToString) -> Result<(), &str> {
+        self.reserve.get_or_init(|| (store.clone(), host.to_string()));
+        self.lacks_room().map_or(Ok(()), Err)
+    }
+
+    /// Once it is so, it stays so: the job's end frees room again.
+    pub(crate) fn lacks_room(&self) -> Option<&str> {
+        let (store, host) = self.reserve.get()?;
+        if let Err(ImageError::NoRoom { available, reserve, .. }) = store.check_room(0) {
+            let (free, reserve) = (size_text(available), size_text(reserve));
+            self.no_room.get_or_init(|| {
+                format!("{host} has no room for the copy: {free} are free, and {reserve} are kept in reserve")
+            });
+        }
+        self.no_room.get().map(String::as_str)
+    }
+
     /// Returns the reason why the job must end now, if there is one.
-    pub(crate) fn must_end(&self) -> Option<&'static str> {
+    pub(crate) fn must_end(&self) -> Option<&str> {
         if self.cancelled.load(Ordering::Relaxed) {
             Some("it was cancelled")
         } else if Instant::now() >= *self.deadline() {
             Some("it was not done in time")
         } else {
-            None
+            self.lacks_room()
         }
     }
 
@@ -105,5 +130,15 @@ mod tests {
         job.cancel();
         assert_eq!(job.must_end(), Some("it was cancelled"));
         assert_eq!(Job::new(Duration::ZERO).must_end(), Some("it was not done in time"));
+    }
+
+    #[test]
+    fn a_copy_ends_at_the_reserve() {
+        let folder = tempfile::tempdir().unwrap();
+        for (reserve, ends) in [(0, false), (1 << 60, true)] {
+            let job = Job::new(Duration::from_secs(3600));
+            assert_eq!(job.keep_reserve(&ImageStore::open(folder.path(), reserve).unwrap(), "node-7").is_err(), ends);
+            assert_eq!(job.must_end().is_some_and(|why| why.starts_with("node-7 has no room")), ends);
+        }
     }
 }

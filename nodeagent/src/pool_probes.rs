@@ -63,6 +63,7 @@ async fn keep(host: Arc<Host>, pool: DesiredPool) {
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
+        let began = std::time::Instant::now();
         let (worker, asked) = (host.clone(), pool.clone());
         let space = on_own_thread(move || worker.pools.get(&asked).probe()).await;
         let space = space.unwrap_or_else(|| Err(PoolError::Failed("the agent's probe was cut short".into())));
@@ -70,7 +71,9 @@ async fn keep(host: Arc<Host>, pool: DesiredPool) {
         let counted =
             counted.map(|&Space { used_bytes, total_bytes, .. }| PoolSpace { pool: pool.id, used_bytes, total_bytes });
         if space.as_ref().is_ok_and(|space| !space.full) {
-            tick.reset_after(PERIOD + SPREAD * host.node.0.min(MOST_SPREAD) as u32);
+            // A host that needs long for a probe must have time left for its guests.
+            let rest = 3 * began.elapsed().saturating_sub(2 * PERIOD).min(4 * PERIOD);
+            tick.reset_after(rest + PERIOD + SPREAD * host.node.0.min(MOST_SPREAD) as u32);
         }
         let is_assigned = note(&host, &pool, steady.after(space));
         host.view.set_pool(pool.id, counted.filter(|_| is_assigned));

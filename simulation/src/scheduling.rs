@@ -119,7 +119,7 @@ fn recover(dice: &mut Dice) -> Result<(), String> {
         let turn = dice.below(2) as usize;
         match turn {
             _ if !loops[turn].is_empty() => {}
-            0 => loops[0].extend(plan::press(&cloud.state, cloud.now())),
+            0 => loops[0].extend(plan::press(&cloud.state, &Default::default(), cloud.now())),
             _ => loops[1].extend(plan::work(&cloud.state, &cloud.telemetry, cloud.now())),
         }
         let count = loops[turn].len().min(dice.below(64) as usize);

@@ -30,6 +30,7 @@ const PARTIAL: &str = ".partial";
 
 mod incoming;
 mod resumable;
+mod scrub;
 
 use incoming::Claim;
 pub use incoming::Incoming;
@@ -66,6 +67,8 @@ pub struct ImageStore {
 struct Books {
     /// Files that this process has hashed, with their stamps at that time.
     verified: BTreeMap<Digest, Stamp>,
+    /// Blobs whose last check failed.
+    suspect: BTreeSet<Digest>,
     used: BTreeMap<Digest, Instant>,
     /// Blobs that were marked as unneeded and not used since.
     let_go: BTreeSet<Digest>,
@@ -142,33 +145,37 @@ impl ImageStore {
     /// # Errors
     /// `Missing`; `Damaged`, and then the file is gone; `Io`.
     pub fn verified(&self, digest: Digest) -> Result<PathBuf> {
-        self.verify(digest, false)
+        self.verify(digest, None)
     }
 
-    /// Hashes the blob from the disk again, even if its file looks unchanged.
-    ///
-    /// # Errors
-    /// As `verified`.
-    pub fn scrub(&self, digest: Digest) -> Result<()> {
-        let forget = |_: &ImageError| self.books().verified.retain(|other, _| *other != digest);
-        self.verify(digest, true).map(drop).inspect_err(forget)
+    /// With `again`, a file that looks unchanged is hashed too, with that pause after each read.
+    fn verify(&self, digest: Digest, again: Option<Duration>) -> Result<PathBuf> {
+        let (outcome, mut books) = (self.hash(digest, again), self.books());
+        if matches!(outcome, Err(ImageError::Io { .. })) {
+            books.verified.remove(&digest);
+            books.suspect.insert(digest);
+        } else {
+            books.suspect.remove(&digest);
+        }
+        outcome
     }
 
-    fn verify(&self, digest: Digest, again: bool) -> Result<PathBuf> {
+    fn hash(&self, digest: Digest, again: Option<Duration>) -> Result<PathBuf> {
         let path = self.blob(digest);
         let mut file = match File::open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(ImageError::Missing(digest)),
             other => other.map_err(io_error("open", &path))?,
         };
         let stamp = Stamp::of(&file.metadata().map_err(io_error("look at", &path))?);
-        if again {
+        if again.is_some() {
             // Drop the page cache, which would hide a corrupt block. Ignore the error if the file system does not support this.
             let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
         } else if self.books().verified.get(&digest) == Some(&stamp) {
             return Ok(path);
         }
         let mut hasher = blake3::Hasher::new();
-        hash_into(&mut hasher, &mut file).map_err(io_error("read", &path))?;
+        hash_into(&mut hasher, &mut scrub::Paced(&mut file, again.unwrap_or_default()))
+            .map_err(io_error("read", &path))?;
         let found = Digest(*hasher.finalize().as_bytes());
         if found != digest {
             let mut books = self.books();
@@ -180,6 +187,7 @@ impl ImageStore {
             return Err(ImageError::Damaged { wanted: digest, found });
         }
         self.books().verified.insert(digest, stamp);
+        self.note_hashed(digest);
         Ok(path)
     }
 
@@ -379,6 +387,7 @@ impl ImageStore {
     /// # Errors
     /// When the directory cannot be read or a file not be deleted.
     pub fn sweep(&self, idle: Duration) -> Result<()> {
+        self.sweep_notes();
         for entry in fs::read_dir(&self.dir).map_err(io_error("list", &self.dir))? {
             let entry = entry.map_err(io_error("list", &self.dir))?;
             let Ok(name) = entry.file_name().into_string() else { continue };
@@ -393,7 +402,11 @@ impl ImageStore {
         Ok(())
     }
 
-    fn check_room(&self, needed: u64) -> Result<()> {
+    /// Checks that so many more bytes leave the reserve free.
+    ///
+    /// # Errors
+    /// `NoRoom`; `Io`.
+    pub fn check_room(&self, needed: u64) -> Result<()> {
         let found = nix::sys::statvfs::statvfs(&self.dir)
             .map_err(|error| io_error("measure", &self.dir)(io::Error::from_raw_os_error(error as i32)))?;
         let available = found.blocks_available() * found.fragment_size();
@@ -418,7 +431,7 @@ fn partial_name(key: Digest) -> String {
 }
 
 /// Hashes the file to its end; returns the number of bytes.
-fn hash_into(hasher: &mut blake3::Hasher, file: &mut File) -> io::Result<u64> {
+fn hash_into(hasher: &mut blake3::Hasher, file: &mut impl Read) -> io::Result<u64> {
     let mut buffer = vec![0; READ_BYTES];
     let mut total = 0;
     loop {

@@ -19,6 +19,8 @@ use std::{
 
 use model::telemetry::{Metric, SAMPLE_MILLIS, Subject, Values};
 
+mod journal;
+
 const METRICS: usize = Metric::ALL.len();
 const CELL_BYTES: usize = 10;
 const HEAD_BYTES: usize = 6;

@@ -76,14 +76,14 @@ fn the_limits_are_those_of_the_code() {
             "scaling groups of",
             format!("{0}; {1}, {2} and {2}", ScalingGroup::MOST, ScalingGroup::MOST_MEMBERS, ScalingGroup::MOST_NAMED),
         ),
-        ("device classes of", format!("{}; {}", DeviceClass::MOST, DeviceClass::MOST_FUNCTIONS)),
+        ("device classes of", format!("{}; {}", DeviceClass::MOST, DeviceUnit::MOST_FUNCTIONS)),
         ("CD drives", Devices::DRIVES.to_string()),
         (
             "a volume |",
             format!(
                 "whole MiB, up to {}; a name of up to {} characters, not like `root-17`; {} snapshots",
                 size(Volume::MOST_BYTES),
-                DataDisk::MOST_NAME_BYTES,
+                DataDisks::MOST_NAME_BYTES,
                 Volume::MOST_SNAPSHOTS
             ),
         ),

@@ -50,6 +50,8 @@ struct Live {
     heard_millis: u64,
     /// The last step that has a point.
     step: u64,
+    /// Points from this time on are not in the journal yet.
+    journal_from_millis: u64,
     recent: VecDeque<Sample>,
     waiting: Vec<Point>,
 }
@@ -186,6 +188,23 @@ mod tests {
     fn drawn(store: &Store) -> String {
         let slots = store.read(WEB, Period::Hour, BEGUN, BEGUN + 69_000).unwrap().slots;
         slots.iter().map(|slot| slot.mean_and_peak(Metric::Cpu).map_or("-".into(), |it| it.0.to_string())).collect()
+    }
+
+    #[test]
+    fn after_a_crash_each_journaled_point_counts_once() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = Store::new(folder.path());
+        hear(&store, &[5_000, 15_000]);
+        store.journal().and_then(|_| store.flush(WEB)).unwrap();
+        store.files.rotate_journal();
+        hear(&store, &[25_000, 35_000, 45_000]);
+        store.journal().unwrap();
+        let torn = std::fs::File::options().write(true).open(folder.path().join("series/journal")).unwrap();
+        torn.set_len(200).and_then(|()| torn.set_len(400)).unwrap();
+        let store = Store::new(folder.path());
+        store.replay().unwrap();
+        let samples = store.read(WEB, Period::Day, BEGUN, BEGUN + 69_000).unwrap().slots[0].samples;
+        assert_eq!((&*drawn(&store), samples, store.files.journaled().len()), ("1212---", 4, 0));
     }
 
     #[test]

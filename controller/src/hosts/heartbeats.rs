@@ -151,7 +151,7 @@ impl Listener {
                 telemetry.note_status(node, &part.node);
             }
             if let Some(vms) = vms {
-                telemetry.nodes.entry(node).or_default().vms = vms;
+                telemetry.note_vms(node, vms);
             }
             telemetry.compare_clocks(node, incarnation, beat.boottime_nanos);
             telemetry.believe(node, incarnation, unanswered_millis, leader && standing)

@@ -95,7 +95,7 @@ async fn step_aside(core: &Core, last: &mut Option<Instant>) {
 async fn watch(core: &Core, term: u64) {
     let mut watched = Instant::now() - WATCH;
     let look = |state: &State, telemetry: &Telemetry, now| {
-        let mut commands = plan::press(state, now);
+        let mut commands = plan::press(state, telemetry, now);
         if watched.elapsed() >= WATCH {
             watched = Instant::now();
             commands.extend(plan::watch(state, telemetry));

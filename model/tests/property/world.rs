@@ -144,7 +144,7 @@ pub fn settle(state: &mut State, source: &mut Source) -> Result<(), String> {
         for planner in 0..3 {
             let commands = match planner {
                 0 => plan::watch(state, &source.telemetry),
-                1 => plan::press(state, now),
+                1 => plan::press(state, &Default::default(), now),
                 _ => plan::work(state, &source.telemetry, now),
             };
             for command in commands {

@@ -110,7 +110,7 @@ fn a_lost_host_does_not_hold_its_affinity_group_up() {
     let mut cloud = near();
     cloud.done(Command::Node(NodeCommand::DeclareLost { node: NodeId(2), incarnation: 1 }));
     cloud.done(create_near("late", 1));
-    plan::press(&cloud.state, cloud.state.now()).into_iter().for_each(|it| cloud.done(it));
+    plan::press(&cloud.state, &Default::default(), cloud.state.now()).into_iter().for_each(|it| cloud.done(it));
     assert_eq!(planned(&mut cloud)[3], Some(1));
 }
 

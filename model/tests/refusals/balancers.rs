@@ -100,8 +100,8 @@ fn a_director_is_told_its_servers_and_a_server_that_leaves_keeps_its_connections
     cloud.done(leave(false));
     assert_eq!(cloud.directed().servers, BTreeMap::from([(web, 0)]), "no new connections");
     let now = cloud.state.now();
-    assert_eq!(plan::press(&cloud.state, now), []);
-    let release = plan::press(&cloud.state, now.plus_millis(60_000));
+    assert_eq!(plan::press(&cloud.state, &Default::default(), now), []);
+    let release = plan::press(&cloud.state, &Default::default(), now.plus_millis(60_000));
     assert_eq!(release, [Command::Balancer(BalancerCommand::Release { balancer: LB, vm: VM })]);
     assert!(matches!(cloud.apply(release[0].clone()), Err(Rejection::Stale(_))), "its time is not over");
     cloud.index += 60;

@@ -58,8 +58,8 @@ fn each_listener_leads_to_its_group_and_a_target_drains() {
     cloud.done(Command::TargetGroup(TargetGroupCommand::Remove { group: WEB, targets, now: false }));
     assert_eq!(told(&cloud)[0], "[80] {10.0.0.2:80: 0}");
     let release = Command::TargetGroup(TargetGroupCommand::Release { group: WEB });
-    assert!(!plan::press(&cloud.state, cloud.state.now()).contains(&release));
-    assert!(plan::press(&cloud.state, cloud.state.now().plus_millis(60_000)).contains(&release));
+    assert!(!plan::press(&cloud.state, &Default::default(), cloud.state.now()).contains(&release));
+    assert!(plan::press(&cloud.state, &Default::default(), cloud.state.now().plus_millis(60_000)).contains(&release));
     assert!(is_stale(&cloud.apply(release.clone())), "its time is not over");
     cloud.index += 60;
     cloud.done(release);

@@ -113,6 +113,7 @@ impl Salvage {
 }
 
 fn copy(host: &Host, folder: &std::path::Path, job: &Job) -> Result<SaveReply, String> {
+    job.keep_reserve(&host.images, "its node")?;
     let saved = host.hypervisor.save(folder, job).map_err(|error| error.to_string())?;
     let held = host.images.adopt(&saved.file).map_err(|error| error.to_string())?;
     Ok(SaveReply {

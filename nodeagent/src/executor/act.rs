@@ -171,6 +171,7 @@ async fn back_up(
 ) -> Result<Done, Fault> {
     let copied = volumes::run(host, assignment, move |host, assignment, volumes| {
         let desired = volumes::desired(assignment, vm)?;
+        job.keep_reserve(&host.images, assignment.node).map_err(|why| fault(FaultKind::Transient, why))?;
         let extent = desired.backup.map(|backup| backup.extent).unwrap_or_default();
         let at_millis = clock::boottime_millis();
         // Makes a full backup if this host has no undamaged parent.

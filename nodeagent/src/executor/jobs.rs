@@ -66,6 +66,7 @@ pub async fn run(host: Arc<Host>, assignment: Arc<Assignment>, job: DesiredJob, 
     // The pool may have seen the end of the lease first.
     renew();
     outcome.map_err(|failed| match work.must_end() {
+        Some(why) if work.lacks_room() == Some(why) => fault(FaultKind::Transient, why),
         Some(_) if is_leased && !work.is_cancelled() => fault(FaultKind::Transient, "the lease of this host has ended"),
         Some(why) => fault(FaultKind::NotNow, why),
         None => failed,
@@ -96,6 +97,14 @@ impl<'a> Run<'a> {
     fn all(&self) -> Outcome<JobOutcome> {
         if let Some(why) = self.work.must_end() {
             return Err(fault(FaultKind::NotNow, why));
+        }
+        let writes_here = match &self.job.task {
+            Task::Export | Task::Create { from: Contents::Part(..), .. } => true,
+            Task::Create { from, .. } => self.job.pool.is_local() && !matches!(from, Contents::Empty),
+            _ => false,
+        };
+        if writes_here {
+            self.work.keep_reserve(&self.host.images, "its node").map_err(|why| fault(FaultKind::Transient, why))?;
         }
         let done = match &self.job.task {
             Task::Create { bytes, from } => self.create(*bytes, from),

@@ -107,8 +107,7 @@ fn observed_guest(guest: &Guest) -> ObservedGuest {
     ObservedGuest { epoch: guest.epoch, power }
 }
 
-/// Returns the good images and how long each was idle. Blocks. Verifying removes a damaged image, which is fetched
-/// again when it is wanted.
+/// Returns the images, and how long each was idle. Blocks. Every machine waits for a scan, so a step verifies what it uses.
 fn images(store: &ImageStore) -> BTreeMap<Digest, u64> {
     let held = store.list().unwrap_or_else(|error| {
         tracing::error!(%error, "the image store cannot be read");
@@ -116,8 +115,8 @@ fn images(store: &ImageStore) -> BTreeMap<Digest, u64> {
     });
     let mut good = BTreeMap::new();
     for blob in held {
-        match store.verified(blob.digest) {
-            Ok(_) => drop(good.insert(blob.digest, u64::try_from(blob.idle.as_millis()).unwrap_or(u64::MAX))),
+        match store.check_if_changed(blob.digest) {
+            Ok(()) => drop(good.insert(blob.digest, u64::try_from(blob.idle.as_millis()).unwrap_or(u64::MAX))),
             Err(ImageError::Missing(_)) => {}
             Err(error) => tracing::error!(%error, "an image in the store is not good"),
         }

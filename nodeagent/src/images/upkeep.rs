@@ -16,6 +16,8 @@ const SWEEP_IDLE: Duration = Duration::from_secs(3600);
 const SWEEP_PERIOD: Duration = Duration::from_secs(600);
 /// Interval between two scrubs of all images. A daily scrub would keep the disks of a large store busy.
 pub(super) const SCRUB_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Leaves the disks to the guests, and still reads over 20 TB in that time.
+const SCRUB_RATE_BYTES: u64 = 64 << 20;
 
 /// Runs the background work for as long as it is polled.
 pub(crate) async fn run(images: ImageStore, bucket: Option<Arc<Bucket>>) -> Result<()> {
@@ -39,13 +41,13 @@ async fn sweep(store: ImageStore) -> Result<()> {
     }
 }
 
-/// Removes corrupt copies, which the executor then finds missing. Sleeps first, because a new agent has just verified all images.
+/// Removes corrupt copies, which the executor then finds missing. Sleeps first, so that a host starts its machines before.
 async fn scrub(store: &ImageStore) -> Result<()> {
     loop {
-        sleep(SCRUB_PERIOD).await;
-        for blob in store.list().unwrap_or_default() {
+        sleep(SWEEP_PERIOD).await;
+        for digest in store.due_for_scrub(SCRUB_PERIOD) {
             let store = store.clone();
-            match spawn_blocking(move || store.scrub(blob.digest)).await? {
+            match spawn_blocking(move || store.scrub_at(digest, SCRUB_RATE_BYTES)).await? {
                 Ok(()) | Err(ImageError::Missing(_)) => {}
                 Err(error) => tracing::error!(%error, "an image in the store is not good"),
             }

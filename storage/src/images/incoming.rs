@@ -150,6 +150,7 @@ impl Incoming {
                 fs::rename(&self.path, &blob).map_err(io_error("rename", &self.path))?;
                 let stamp = Stamp::of(&self.file.metadata().map_err(io_error("look at", &blob))?);
                 books.verified.insert(digest, stamp);
+                store.note_hashed(digest);
             } else {
                 // The file is of no use any more. If it cannot be deleted, it is swept later.
                 let _ = fs::remove_file(&self.path);

@@ -304,3 +304,27 @@ fn an_upload_continues_at_any_byte_that_has_come_and_all_of_it_is_verified() {
     rest.write(&bytes[1..]).unwrap();
     assert!(matches!(rest.finish(), Err(ImageError::Damaged { .. })));
 }
+
+#[test]
+fn a_new_process_reads_only_what_is_used_changed_or_due() {
+    let (dir, store) = store();
+    let [rotten, written, unknown] = [1, 2, 3].map(|len| put(&store, &blob(len).0));
+    let hour = Duration::from_secs(3600);
+    for (digest, at) in [(rotten, SystemTime::UNIX_EPOCH), (written, SystemTime::now() + hour)] {
+        fs::remove_file(store.blob(digest)).unwrap();
+        File::create(store.blob(digest)).unwrap().set_modified(at).unwrap();
+    }
+    fs::remove_file(dir.path().join(format!("images-hashed/{unknown}"))).unwrap();
+    let store = ImageStore::open(dir.path(), 0).unwrap();
+    assert_eq!([rotten, written, unknown].map(|it| store.check_if_changed(it).is_ok()), [true, false, true]);
+    assert_eq!(
+        (store.due_for_scrub(hour), store.due_for_scrub(Duration::ZERO)),
+        (vec![unknown], vec![unknown, rotten])
+    );
+    assert!(store.verified(rotten).is_err() && store.scrub(unknown).is_ok());
+    store.sweep(hour).unwrap();
+    assert_eq!(
+        (store.due_for_scrub(hour), fs::read_dir(dir.path().join("images-hashed")).unwrap().count()),
+        (vec![], 1)
+    );
+}

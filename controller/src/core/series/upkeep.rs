@@ -15,11 +15,10 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{Core, Store};
 
-/// The shortest and the longest time for one round of writes. The longest is what a crash can cost a controller that is alone.
-const QUICKEST_ROUND: Duration = Duration::from_secs(10);
-const LONGEST_ROUND_SECONDS: usize = 300;
-/// Files written in a second, unless a round would then take too long. Each write dirties about five pages.
-const FILES_A_SECOND: usize = 64;
+/// The time between two writes to the journal, which is what a crash can cost a controller that is alone.
+const TURN: Duration = Duration::from_secs(10);
+/// The turns in which each series is written to its rings once. Two such rounds must be shorter than the hour's ring.
+const TURNS: u64 = 90;
 /// Time after a start before the others are asked, so that they have the samples up to the first that this controller hears.
 const SETTLE: Duration = Duration::from_secs(15);
 /// Pause between two series that are fetched. A new controller of 20,000 machines takes a quarter of an hour.
@@ -33,6 +32,9 @@ const CLOSING: Duration = Duration::from_secs(10);
 /// Runs until the process ends.
 pub(crate) async fn keep(core: Arc<Core>) {
     let (has_caught_up, started) = (AtomicBool::new(false), core.replica.now());
+    if let Err(error) = core.on_series(Store::replay).await {
+        tracing::warn!(%error, "samples of the last minutes before the stop are lost");
+    }
     let catch_up = async {
         sleep(SETTLE).await;
         while !catch_up(&core, started).await {
@@ -45,7 +47,11 @@ pub(crate) async fn keep(core: Arc<Core>) {
 
 /// Writes all that waits, because the controller stops.
 pub(crate) async fn close(core: &Arc<Core>) {
-    let all = core.on_series(|store| store.waiting(u64::MAX).into_iter().try_for_each(|subject| store.flush(subject)));
+    let all = core.on_series(|store| {
+        // The rings of a large cloud may take too long, but the next start then has the journal.
+        store.journal()?;
+        store.waiting(u64::MAX).into_iter().try_for_each(|subject| store.flush(subject))
+    });
     if !matches!(timeout(CLOSING, all).await, Ok(Ok(()))) {
         tracing::warn!("the last samples were not all written");
     }
@@ -54,22 +60,26 @@ pub(crate) async fn close(core: &Arc<Core>) {
 async fn write(core: &Arc<Core>, has_caught_up: &AtomicBool) {
     let mut has_failed = false;
     loop {
-        let (began, now_millis) = (Instant::now(), core.replica.now().0);
-        let (subjects, mut outcome) = (core.series.waiting(now_millis), Ok(()));
-        let at_once = FILES_A_SECOND.max(subjects.len().div_ceil(LONGEST_ROUND_SECONDS));
-        for (second, turn) in (0..).zip(subjects.chunks(at_once).map(<[Subject]>::to_vec)) {
-            sleep_until(began + Duration::from_secs(second)).await;
-            let flush = move |store: &Store| turn.iter().map(|subject| store.flush(*subject)).fold(Ok(()), Result::and);
-            outcome = outcome.and(core.on_series(flush).await);
+        for number in 0..TURNS {
+            let (began, now_millis, is_complete) =
+                (Instant::now(), core.replica.now().0, has_caught_up.load(Ordering::Relaxed));
+            let mut turn = core.series.waiting(now_millis);
+            turn.retain(|(Subject::Vm(model::VmId(id)) | Subject::Node(model::NodeId(id)))| id % TURNS == number);
+            let work = move |store: &Store| {
+                let journaled = store.journal();
+                let flushed = turn.iter().map(|subject| store.flush(*subject)).fold(Ok(()), Result::and);
+                if number + 1 == TURNS {
+                    store.files.rotate_journal();
+                }
+                if flushed.and(journaled)? && is_complete { store.files.note_complete(now_millis) } else { Ok(()) }
+            };
+            let outcome = core.on_series(work).await;
+            if let (Err(error), false) = (&outcome, has_failed) {
+                tracing::warn!(%error, "samples are lost");
+            }
+            has_failed = outcome.is_err();
+            sleep_until(began + TURN).await;
         }
-        if outcome.is_ok() && !subjects.is_empty() && has_caught_up.load(Ordering::Relaxed) {
-            outcome = core.on_series(move |store| store.files.note_complete(now_millis)).await;
-        }
-        if let (Err(error), false) = (&outcome, has_failed) {
-            tracing::warn!(%error, "samples are lost");
-        }
-        has_failed = outcome.is_err();
-        sleep_until(began + QUICKEST_ROUND).await;
     }
 }
 
@@ -129,6 +139,27 @@ async fn remove_gone(core: &Arc<Core>) {
 }
 
 impl Store {
+    /// Appends the new points to the journal. Returns whether there were any.
+    pub(super) fn journal(&self) -> std::io::Result<bool> {
+        let mut new = Vec::new();
+        for (subject, live) in self.live().iter_mut() {
+            let from = live.waiting.partition_point(|it| it.at_millis < live.journal_from_millis);
+            new.extend(live.waiting[from..].iter().map(|point| (*subject, *point)));
+            live.journal_from_millis = live.waiting.last().map_or(0, |it| it.at_millis + 1);
+        }
+        if new.is_empty() { Ok(false) } else { self.files.journal(&new).map(|()| true) }
+    }
+
+    /// Puts what the last process has left in the journal into the rings.
+    pub(super) fn replay(&self) -> std::io::Result<()> {
+        for (subject, points) in self.files.journaled() {
+            let _disk = self.disk(subject);
+            self.files.add_missing(subject, points)?;
+        }
+        (0..2).for_each(|_| self.files.rotate_journal());
+        Ok(())
+    }
+
     /// Lists the subjects with points to write, and forgets those that are no longer heard.
     fn waiting(&self, now_millis: u64) -> Vec<Subject> {
         let mut live = self.live();

@@ -21,7 +21,7 @@ impl Stage {
             let now = core.replica.now();
             let planned = core.replica.read(|state| {
                 let work = core.with_telemetry(|telemetry| plan::work(state, telemetry, now));
-                [plan::press(state, now), plan::tend(state, now), work].concat()
+                [plan::press(state, &Default::default(), now), plan::tend(state, now), work].concat()
             });
             let mut commands: Vec<_> = planned.into_iter().map(|command| (Actor::System, command)).collect();
             commands.extend([NodeId(1), NodeId(2)].into_iter().filter_map(|node| self.news_of(node)));

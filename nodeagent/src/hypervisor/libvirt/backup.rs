@@ -281,7 +281,7 @@ pub fn convert(disk: &Path, part: &Path, user: User, job: &Job) -> Result<()> {
 }
 
 /// Waits for `qemu-img`, and kills it when the job must end. Returns whether it succeeded.
-fn wait(child: &mut Child, must_end: impl Fn() -> Option<&'static str>) -> Result<bool> {
+fn wait<'a>(child: &mut Child, must_end: impl Fn() -> Option<&'a str>) -> Result<bool> {
     loop {
         match child.try_wait() {
             Ok(Some(status)) => return Ok(status.success()),

@@ -78,7 +78,7 @@ fn run(tool: Tool) -> Result<()> {
         Ok(ended) => format!("qemu-img {} ended with {}: {}", tool.arguments[0], ended.status, ended.stderr.trim()),
         Err(Cut::NotInstalled) => "qemu-img is not installed; install the package qemu-utils".into(),
         Err(Cut::Late | Cut::NoLease) => "qemu-img was not done in time".into(),
-        Err(Cut::Job(why)) => why.into(),
+        Err(Cut::Job(why)) => why,
         Err(Cut::Io(error)) => format!("cannot run qemu-img: {error}"),
     }))
 }

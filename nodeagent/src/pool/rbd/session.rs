@@ -149,6 +149,7 @@ impl<'a> Session<'a> {
             limit: Some(Duration::from_secs(
                 self.seconds + if program == "ceph" { PYTHON_GRACE_SECONDS } else { GRACE_SECONDS },
             )),
+            opens_no_image: self.seconds == PROBE_PATIENCE_SECONDS,
             job: self.job,
             ..Tool::default()
         }
@@ -209,7 +210,7 @@ impl<'a> Session<'a> {
                 let package = if is_qemu(program) { "qemu-utils" } else { "ceph-common" };
                 PoolError::Lacking(format!("the program {program} is missing; install the package {package}"))
             }
-            Err(Cut::Job(why)) => PoolError::Failed(why.into()),
+            Err(Cut::Job(why)) => PoolError::Failed(why),
             Err(Cut::NoLease) => PoolError::Away("this host has no lease".into()),
             Err(Cut::Io(error)) => PoolError::Failed(format!("cannot run {program}: {error}")),
         };

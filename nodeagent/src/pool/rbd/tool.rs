@@ -27,6 +27,8 @@ use crate::{confinement::User, job::Job};
 const GLANCE: Duration = Duration::from_millis(10);
 /// The end of a program's output that is searched for its progress.
 const TAIL_BYTES: u64 = 128;
+/// Limits the time that a program gets beyond its limit, in case it loops.
+const MOST_BUSY: Duration = Duration::from_secs(90);
 
 #[derive(Default)]
 pub struct Tool<'a> {
@@ -37,6 +39,8 @@ pub struct Tool<'a> {
     pub files: Vec<&'a File>,
     pub user: Option<User>,
     pub limit: Option<Duration>,
+    /// It can break no lock, so its limit need not count the time that it takes on a saturated CPU.
+    pub opens_no_image: bool,
     pub job: Option<&'a Job>,
     /// The program begins and runs only while this holds.
     pub has_lease: Option<&'a (dyn Fn() -> bool + Sync)>,
@@ -56,7 +60,7 @@ pub enum Cut {
     NotInstalled,
     /// It ran longer than its limit.
     Late,
-    Job(&'static str),
+    Job(String),
     NoLease,
     Io(io::Error),
 }
@@ -116,19 +120,25 @@ impl Tool<'_> {
             if let Some(status) = ended {
                 return Ok(status);
             }
-            self.must_end(began)?;
+            self.must_end(if self.opens_no_image { began + busy(child) } else { began })?;
             thread::sleep(GLANCE);
         }
     }
 
     fn must_end(&self, began: Instant) -> Result<(), Cut> {
         match self.job.and_then(Job::must_end) {
-            Some(why) => Err(Cut::Job(why)),
+            Some(why) => Err(Cut::Job(why.into())),
             None if self.has_lease.is_some_and(|holds| !holds()) => Err(Cut::NoLease),
             None if self.limit.is_some_and(|limit| began.elapsed() >= limit) => Err(Cut::Late),
             None => Ok(()),
         }
     }
+}
+
+/// Returns for how long the program has used a CPU or waited for one. On a saturated host that says nothing about Ceph.
+fn busy(child: &Child) -> Duration {
+    let nanos = std::fs::read_to_string(format!("/proc/{}/schedstat", child.id())).unwrap_or_default();
+    Duration::from_nanos(nanos.split(' ').take(2).flat_map(str::parse::<u64>).sum()).min(MOST_BUSY)
 }
 
 /// Makes a file that has no name, and that any user can open who is given its descriptor.
@@ -197,7 +207,7 @@ mod tests {
                     thread::sleep(GLANCE);
                 }
                 job.cancel();
-                assert!(matches!(running.join().unwrap(), Err(Cut::Job("it was cancelled"))));
+                assert!(matches!(running.join().unwrap(), Err(Cut::Job(why)) if why == "it was cancelled"));
             });
         }
     }
