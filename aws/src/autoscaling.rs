@@ -37,7 +37,7 @@ pub(crate) const ACTIONS: &[Action] = actions! {
          `HealthCheckType`. A change of the group's template cancels the refresh. Refused: alarms, bake time, rollback, and `Wait` \
          while an instance is protected.";
     DescribeInstanceRefreshes => refreshes::describe, "A group keeps its last 10.";
-    CancelInstanceRefresh => refreshes::cancel, "It ends at once, and terminates the new instances that are not ready.";
+    CancelInstanceRefresh => refreshes::cancel, "It ends at once, and terminates the new instances that are neither ready nor needed.";
     SuspendProcesses => processes::suspend, "`AZRebalance` and `ScheduledActions` never run, and are only stored.";
     ResumeProcesses => processes::resume, "";
     SetInstanceHealth => members::set_health, "`Unhealthy` begins the termination at once, so it is refused while that is suspended.";

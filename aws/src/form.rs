@@ -77,11 +77,15 @@ fn form_fields(body: &[u8]) -> Result<BTreeMap<String, String>> {
     Ok(fields)
 }
 
-/// Reads an object of scalars, which is all that the actions in JSON take.
+/// Reads an object of scalars and of lists of them, which is all that the actions in JSON take.
 fn json_fields(body: &[u8]) -> Result<BTreeMap<String, String>> {
     let members: BTreeMap<String, Value> =
         serde_json::from_slice(body).map_err(|_| malformed("The body must be a JSON object.".into()))?;
-    Ok(members.into_iter().map(|(name, value)| (name, crate::params::written(&value))).collect())
+    let fields = |(name, value): (String, Value)| match value {
+        Value::Array(items) => (1..).zip(items).map(|(at, item)| (format!("{name}.{at}"), item)).collect(),
+        scalar => vec![(name, scalar)],
+    };
+    Ok(members.into_iter().flat_map(fields).map(|(name, value)| (name, crate::params::written(&value))).collect())
 }
 
 /// Returns the path and the shape of the member that a name on the wire means.

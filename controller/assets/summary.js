@@ -1,6 +1,6 @@
 // Keeps the summary of a new machine in step with its form. The server draws it, so no price is computed twice.
 
-const SENT = /^(image|flavor|vcpus|_count|security_groups|.*_bytes)$/;
+const SENT = /^(image|network|flavor|vcpus|_count|security_groups|.*_bytes)$/;
 // These may hold secrets, so the query only says that they are given.
 const GIVEN = ["ssh_keys", "no_ssh_keys", "key_pair", "password", "user_data", "devices"];
 let latest;

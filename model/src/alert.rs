@@ -31,7 +31,7 @@ pub const CRITICAL: [&str; 15] = [
 ];
 
 /// Every kind of alert.
-pub const KINDS: [&str; 59] = [
+pub const KINDS: [&str; 61] = [
     "no-quorum",
     "controller-unreachable",
     "states-differ",
@@ -83,6 +83,8 @@ pub const KINDS: [&str; 59] = [
     "image-copies-missing",
     "backup-unavailable",
     "backup-copies-missing",
+    "scaling-group-halted",
+    "refresh-failed",
     "run-failed",
     "quorum-backup-overdue",
     "receiver-failing",

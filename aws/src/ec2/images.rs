@@ -20,7 +20,7 @@ pub(crate) const ACTIONS: &[Action] = actions! {
         instance is stopped for the copy and started afterwards. The image fails if the instance is terminated before it is available.";
     DescribeImages => describe, "The owner `amazon` means public images. An image from the catalogue is also found by its \
         vendor's account and name. Backups and ISOs are not listed.";
-    CopyImage => copy, "Within the one region. The copy is available at once.";
+    CopyImage => copy, "Within the one region. The copy is available at once. Refused: `Encrypted`.";
     DeregisterImage => deregister, "Always deletes the image's snapshot too.";
     DescribeImageAttribute => describe_attribute, "";
     ModifyImageAttribute => modify_attribute, "Changes `description` and `launchPermission`. A `UserId` is a tenant's name. Only \

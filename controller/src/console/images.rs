@@ -170,7 +170,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
                 a.button href={ "/v1/images/" (image.id) "/bytes" } { "Download" span.unseen { " " (image.name) } }
                 @if !is_iso && is_own(visit, &image) { (backups::files_link(visit, &image)) }
             }
-            a href=(visit.link(&format!("/vms?image={}/{}", image.tenant, image.name))) { "Machines made from " (image.name) }
+            a href=(visit.link(&format!("/vms?image={}/{}", image.tenant, image.name.rsplit('/').next().unwrap_or_default()))) { "Machines made from " (image.name) }
         }
         (facts(&[
             ("Kind", kind(&image)),

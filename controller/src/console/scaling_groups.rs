@@ -45,7 +45,7 @@ fn size(row: &proto::ScalingGroup) -> String {
 }
 
 fn parts(visit: &Visit, all: &[proto::GroupPart]) -> Markup {
-    html! { @for (at, it) in all.iter().enumerate() { @if at > 0 { ", " } (links::by_id(visit, &it.id, or(&it.name, "(deleted)"))) } }
+    html! { @for (at, it) in all.iter().enumerate() { @if at > 0 { ", " } @if it.name.is_empty() { "(deleted)" } @else { (links::by_id(visit, &it.id, &it.name)) } } }
 }
 
 fn linked(visit: &Visit, row: &proto::ScalingGroup, fact: &str) -> Option<Markup> {

@@ -168,6 +168,11 @@ pub struct VmReport {
     pub ended: Option<crate::AbruptEnd>,
 }
 
+impl VmReport {
+    /// The reason of a stop that nobody asked for, and that was no crash.
+    pub const OFF_BY_GUEST: &str = "the guest switched itself off";
+}
+
 /// The vCPUs and the memory that a guest has after its host has tried to grow it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SizeReport {

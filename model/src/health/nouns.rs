@@ -3,8 +3,8 @@
 use std::ops::Bound;
 
 use super::{
-    Health, of_balancer, of_floating_ip, of_gateway, of_image, of_loaded_node, of_network, of_pool, of_tenant, of_vm,
-    of_volume,
+    Health, of_balancer, of_floating_ip, of_gateway, of_image, of_loaded_node, of_network, of_pool, of_scaling_group,
+    of_tenant, of_vm, of_volume,
 };
 use crate::{Balancer, FloatingIp, Image, Network, NodeId, Owned, State, StoragePoolId, Telemetry, TenantId, Volume};
 
@@ -49,7 +49,7 @@ pub struct Nouns {
 
 /// Causes come before their effects, because alerts are listed in this order. Controllers are not here: their health comes from
 /// the quorum, not from the state.
-pub const NOUNS: [Nouns; 10] = [
+pub const NOUNS: [Nouns; 11] = [
     Nouns { noun: "node", step: nodes },
     Nouns { noun: "storage-pool", step: pools },
     Nouns { noun: "volume", step: |walk, visit| walk.owned(visit, |row: &Volume| Some(of_volume(walk.state, row))) },
@@ -74,6 +74,10 @@ pub const NOUNS: [Nouns; 10] = [
     },
     Nouns { noun: "network", step: |walk, visit| walk.owned(visit, |row: &Network| Some(of_network(walk.state, row))) },
     Nouns { noun: "image", step: |walk, visit| walk.owned(visit, |row: &Image| Some(of_image(walk.state, row))) },
+    Nouns {
+        noun: "scaling-group",
+        step: |walk, visit| walk.owned(visit, |row| Some(of_scaling_group(walk.state, row))),
+    },
     Nouns { noun: "tenant", step: tenants },
 ];
 

@@ -68,6 +68,11 @@ impl Refresh {
     /// Limits the refreshes that a group remembers.
     pub const MOST: usize = 10;
     pub const USUAL_LIMIT_MILLIS: u64 = 600_000;
+
+    /// Returns how many old members are left at a checkpoint.
+    pub(crate) fn kept_at(&self, percent: u32) -> usize {
+        (self.total * (100 - percent) / 100) as usize
+    }
 }
 
 impl ScalingGroup {

@@ -35,7 +35,7 @@ impl State {
         let staying = || row.members.iter().filter(|(_, it)| it.stage.stays());
         let is_paused = now < refresh.paused_until || !row.does("refresh");
         let checkpoint = options.checkpoints.get(refresh.checkpoints_reached as usize).copied().unwrap_or(100);
-        let kept = if is_paused { old.len() } else { (refresh.total * (100 - checkpoint) / 100) as usize };
+        let kept = if is_paused { old.len() } else { refresh.kept_at(checkpoint) };
         let (due, size) = (old.len().saturating_sub(kept), staying().count());
         let serves = |vm: &VmId| {
             let member = &row.members[vm];
@@ -43,7 +43,9 @@ impl State {
                 && !member.on_trial
                 && self.vms().get(vm).is_some_and(Vm::keeps_running)
         };
-        if size - due < desired && size < most && row.may_launch(now) {
+        // Members that leave hold quota and addresses, for which a launch may have failed.
+        let awaits_room = row.failure.is_some() && size < row.members.len();
+        if size - due < desired && size < most && row.may_launch(now) && !awaits_room {
             return Some(Upkeep::Launch);
         }
         // While launches fail, an old member would get no successor.
@@ -53,7 +55,7 @@ impl State {
             return next.copied().map(Upkeep::Retire);
         }
         let is_reached = due == 0 && !is_paused && size >= desired && staying().all(|(_, it)| !it.on_trial);
-        let is_last = old.is_empty() || refresh.checkpoints_reached as usize + 1 >= options.checkpoints.len();
+        let is_last = old.len() <= refresh.kept_at(options.checkpoints.last().copied().unwrap_or(100));
         is_reached.then_some(if is_last { Upkeep::EndRefresh(ActivityEnd::Done) } else { Upkeep::Checkpoint })
     }
 
@@ -67,6 +69,18 @@ impl State {
             }
             _ => format!("{vm} did not pass the checks of its target groups within {}", duration_text(limit)),
         });
-        late.or_else(|| row.halted().map(str::to_owned))
+        late.or_else(|| row.halted().map(str::to_owned)).or_else(|| {
+            // Old members may go before the first launch, which would tell too late.
+            row.left_by(refresh).next()?;
+            let (template, number) = refresh.launches;
+            let version = self
+                .launch_templates()
+                .get(&template)
+                .and_then(|it| self.version_of(it, crate::VersionChoice::Number(number)).ok());
+            match version.and_then(|it| it.1.machine.image) {
+                None => Some("the launch template, or that version of it, was deleted".into()),
+                Some(image) => (!self.images().contains(&image)).then(|| format!("its image {image} was deleted")),
+            }
+        })
     }
 }

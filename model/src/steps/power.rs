@@ -69,7 +69,7 @@ pub(super) fn keep_on(desired: &DesiredVm, power: ObservedPower, observed: &Obse
         (ObservedPower::OffByGuest, _)
             if !record.stop_requested && !reboot_due && !observed.asked_again(desired, Phase::Stopped) =>
         {
-            Next::Rest { phase: Phase::Stopped, reason: "the guest switched itself off", retry: false }
+            Next::Rest { phase: Phase::Stopped, reason: crate::command::VmReport::OFF_BY_GUEST, retry: false }
         }
         (ObservedPower::OffByGuest | ObservedPower::OffByAgent, _) => start(desired, observed, record, false),
         (ObservedPower::Crashed, _)

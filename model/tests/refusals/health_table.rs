@@ -99,6 +99,11 @@ const CONDITIONS: &[Condition] = &[
         it.cloud.index += 60;
         it.done(Command::Vm(VmCommand::BackUpDue { vm }));
     }),
+    ("the quota refuses the members of a scaling group", |it| {
+        it.limit(6, 1 << 40);
+        it.cloud.add_scaling_group(1);
+        it.cloud.tend_for(35);
+    }),
     ("gamma's CPUs are all in use", |it| it.is_busy = true),
 ];
 

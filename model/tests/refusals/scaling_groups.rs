@@ -13,9 +13,14 @@ impl Cloud {
     /// Has a group in a network with four free addresses.
     fn with_scaling_group(desired: u32) -> Self {
         let mut cloud = Self::new();
+        cloud.add_scaling_group(desired);
+        cloud
+    }
+
+    pub(super) fn add_scaling_group(&mut self, desired: u32) {
         let (tenant, name) = (TenantId(1), String::from("app"));
-        if cloud.state.quorum().level < level::AUTOMATION {
-            cloud.done(Command::Cloud(CloudCommand::RaiseLevel { level: level::AUTOMATION }));
+        if self.state.quorum().level < level::AUTOMATION {
+            self.done(Command::Cloud(CloudCommand::RaiseLevel { level: level::AUTOMATION }));
         }
         let create = LaunchTemplateCommand::Create {
             tenant,
@@ -23,7 +28,7 @@ impl Cloud {
             description: String::new(),
             machine: machine(),
         };
-        cloud.done(Command::LaunchTemplate(create));
+        self.done(Command::LaunchTemplate(create));
         let place = Some((NetworkId(1), vec![]));
         let settings = ScalingChange {
             template: Some(TEMPLATE),
@@ -32,8 +37,7 @@ impl Cloud {
             place,
             ..Default::default()
         };
-        cloud.done(Command::ScalingGroup(ScalingGroupCommand::Create { tenant, name, settings: settings.into() }));
-        cloud
+        self.done(Command::ScalingGroup(ScalingGroupCommand::Create { tenant, name, settings: settings.into() }));
     }
 
     fn scaling_group(&self) -> &ScalingGroup {
@@ -45,7 +49,7 @@ impl Cloud {
     }
 
     /// Lets seconds pass, and does what the planner proposes in each. Returns the number of its commands.
-    fn tend_for(&mut self, seconds: u64) -> usize {
+    pub(super) fn tend_for(&mut self, seconds: u64) -> usize {
         let mut proposed = 0;
         for _ in 0..seconds {
             self.index += 1;
@@ -244,13 +248,17 @@ fn the_old_members_outlast_each_early_end_of_a_refresh() {
         assert_eq!((cloud.roll(40, false).0, &*cloud.stages()), (2, "2 in-service, 3 in-service"));
         assert!(format!("{:?}", cloud.refreshed()).contains(told), "{:?}", cloud.refreshed());
         assert_ne!(cloud.scaling_group().version, VersionChoice::Latest);
+        let alerts = |cloud: &Cloud| health::of_scaling_group(&cloud.state, cloud.scaling_group()).alerts.len();
+        assert_eq!(alerts(&cloud), usize::from(told != "Cancelled"));
+        cloud.begin_refresh(|it| (it.template, it.skips_matching) = (None, true)).unwrap();
+        assert_eq!((cloud.roll(3, true), alerts(&cloud)), ((2, 2), 0), "the remedy replaces no member");
     }
 }
 
 #[test]
 fn a_refresh_pauses_at_checkpoints_and_skips_what_matches() {
     let mut cloud = Cloud::before_refresh(2);
-    cloud.begin_refresh(|it| (it.checkpoints, it.pause_millis) = (vec![50, 100], 40_000)).unwrap();
+    cloud.begin_refresh(|it| (it.checkpoints, it.pause_millis) = (vec![10, 20, 50, 100], 40_000)).unwrap();
     cloud.roll(20, true);
     assert_eq!(cloud.refreshed(), (vec![1, 2], None));
     cloud.roll(40, true);
@@ -267,4 +275,47 @@ fn a_member_is_replaced_at_its_lifetime_unless_it_is_protected() {
     assert_eq!(cloud.roll(5, true), (2, 2));
     cloud.index += 3600;
     assert_eq!((cloud.roll(20, true), &*cloud.stages()), ((2, 3), "2 in-service, 4 in-service"));
+}
+
+#[test]
+fn a_cancel_spares_new_members_that_the_group_needs() {
+    let mut cloud = Cloud::before_refresh(2);
+    cloud.begin_refresh(|it| it.bounds.min_percent = 0).unwrap();
+    cloud.roll(4, false);
+    cloud.done(Command::ScalingGroup(ScalingGroupCommand::CancelRefresh { group: GROUP }));
+    assert_eq!((cloud.roll(4, false), &*cloud.stages()), ((2, 2), "4 in-service, 5 in-service"));
+}
+
+#[test]
+fn a_refresh_whose_template_is_gone_deletes_no_member() {
+    let mut cloud = Cloud::before_refresh(2);
+    cloud.begin_refresh(|it| it.bounds.min_percent = 0).unwrap();
+    cloud.done(Command::LaunchTemplate(LaunchTemplateCommand::Delete { template: TEMPLATE }));
+    assert_eq!(cloud.roll(4, true), (2, 2));
+    assert!(matches!(cloud.refreshed().1, Some(ActivityEnd::Failed(_))));
+}
+
+#[test]
+fn a_refresh_of_a_part_leaves_the_group_its_version() {
+    let mut cloud = Cloud::before_refresh(2);
+    cloud.begin_refresh(|it| it.checkpoints = vec![50]).unwrap();
+    cloud.roll(20, true);
+    assert_eq!(cloud.refreshed(), (vec![1, 2], Some(ActivityEnd::Done)));
+    assert_ne!(cloud.scaling_group().version, VersionChoice::Latest);
+}
+
+#[test]
+fn only_its_own_shutdown_deletes_a_machine_that_asks_for_that() {
+    for (reason, wanted) in [(VmReport::OFF_BY_GUEST, Wanted::Deleted), ("it went down", Wanted::Stopped)] {
+        let mut cloud = Cloud::before_refresh(1);
+        let row = cloud.state.vms().get(&VmId(2)).unwrap();
+        let (vm, thing, Placement { node, epoch }) = (row.id, Thing::of(row), row.placement.unwrap());
+        let set = [([Labels::HIDDEN, Labels::ENDS_WITH_SHUTDOWN].concat(), "true".into())].into();
+        let any = Command::ScalingGroup(ScalingGroupCommand::Set { group: GROUP, change: Box::default() });
+        cloud.done(any.with_label_change(LabelTarget::Existing(thing), LabelChange { set, ..Default::default() }));
+        let (phase, reason) = (Phase::Stopped, reason.into());
+        let report = VmReport { vm, epoch, attempt: 0, phase, rebooted: 0, reason, retry: false, ended: None };
+        cloud.done(Command::Host(HostCommand::Report { node, incarnation: 1, reports: vec![Report::Vm(report)] }));
+        assert_eq!(cloud.state.vms().get(&vm).unwrap().wanted, wanted);
+    }
 }

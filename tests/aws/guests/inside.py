@@ -52,7 +52,8 @@ assert runs("sudo blkid -o value -s LABEL /dev/sdf") == "first", runs("sudo tail
 later = ec2.create_volume(AvailabilityZone=row["Placement"]["AvailabilityZone"], Size=2)["VolumeId"]
 until("it is ready", lambda: ec2.describe_volumes(VolumeIds=[later])["Volumes"][0]["State"] == "available")
 ec2.attach_volume(VolumeId=later, InstanceId=machine, Device="/dev/xvdh")
-until("a later volume has both names", lambda: runs("lsblk -dno SIZE /dev/sdh /dev/xvdh").split() == ["2G", "2G"], 240)
+sizes = "sudo blockdev --getsize64 /dev/sdh /dev/xvdh"
+until("a later volume has both names", lambda: runs(sizes).split() == [str(2 << 30)] * 2, 240)
 ec2.create_tags(Resources=[machine], Tags=[{"Key": "stage", "Value": "live"}, {"Key": "empty", "Value": ""}])
 
 told = until("it reads its tags", lambda: (it := json.loads(runs("python3", WALK))).get("tags/") and it)

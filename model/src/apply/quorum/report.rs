@@ -138,13 +138,14 @@ impl State {
         vm.changed_at = now;
         self.meter_vm(now, &vm);
         let has_shut_down = (before.0, before.2, vm.wanted) == (Some(Phase::Running), Wanted::Running, Wanted::Stopped)
-            && report.reason.is_empty()
+            && report.reason == VmReport::OFF_BY_GUEST
+            && self.nodes.get(&node).is_some_and(|it| !it.shut_down)
             && vm.last_end.as_ref().is_some_and(|end| end.kind == EndKind::ShutDown);
         let ends = has_shut_down && self.has_option(&vm, crate::Labels::ENDS_WITH_SHUTDOWN);
         self.put_vm(vm);
         if ends {
             // A machine that cannot be deleted, such as a protected one, stays stopped.
-            _ = self.delete_vm(m, report.vm, false);
+            _ = self.delete_vm(EntryContext { actor: &crate::Actor::System, ..m }, report.vm, false);
         }
     }
 

@@ -19,6 +19,9 @@ pub fn short_ways() -> Seen {
     browser.sees("There will be no way in");
     browser.keys("combobox", "Flavor", "vast");
     browser.sees("A month 722.70");
+    browser.click("checkbox", "front: tcp/443");
+    browser.keys("textbox", "SSH keys", "work");
+    browser.sees("Lets in tcp/443 There will be no way in. Let SSH in");
     browser.click("checkbox", "Make a password for root, which is shown once");
     browser.sees("Log in on its console");
     for top in [9999, 0] {

@@ -32,7 +32,7 @@ pub struct RefreshArgs {
     /// Most members, in percent of the size, up to 200 [default: the group's, or 100]
     #[arg(long, value_name = "PERCENT")]
     max_percent: Option<u32>,
-    /// Time for which a new member must have run before it counts [default: the group's --warmup, or its --grace]
+    /// Time for which a new member must have run before it counts [default: the group's --warmup if one was given, else its --grace]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     warmup: Option<Duration>,
     /// Further time in which it must pass the checks of its target groups [default: 10m]

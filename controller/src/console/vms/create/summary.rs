@@ -5,7 +5,7 @@ use maud::{Markup, html};
 
 use super::{FREE_SIZE, Offer};
 use crate::console::{
-    Visit,
+    Visit, choices,
     widget::{facts, monthly, or},
 };
 
@@ -32,21 +32,31 @@ pub(super) async fn draw(visit: &Visit<'_>, offer: &Offer, is_blank: bool) -> Ma
         sent.chain(visit.asked("security_groups").split(',')).filter(|it| !it.is_empty()).collect();
     if groups.is_empty() {
         groups = offer.origin().map(|had| had.security_groups.iter().map(String::as_str).collect()).unwrap_or_default();
-        groups.extend(groups.is_empty().then_some("default"));
     }
-    let rules: Vec<&str> =
-        offer.groups.iter().filter(|it| groups.contains(&it.0.as_str())).map(|it| it.1.as_str()).collect();
-    let lets_in = match rules.is_empty() {
-        true if defaults.makes_network => "SSH, ping and your other machines".into(),
-        true if !offer.subnets.is_empty() => "what its network's default group says".into(),
-        _ => or(&rules.join("; "), "nothing").to_owned(),
+    let split = |page: proto::ListSecurityGroupsReply| (page.security_groups, page.next);
+    let all = choices::listed(visit, "ListSecurityGroups", visit.tenant().unwrap_or_default(), split)
+        .await
+        .unwrap_or_default();
+    let of_network = all
+        .iter()
+        .find(|it| it.is_default && !it.network.is_empty() && it.network == or(value("network"), &defaults.network));
+    groups.extend(groups.is_empty().then(|| of_network.map_or("default", |it| &it.name)));
+    let rules: Vec<&str> = all
+        .iter()
+        .filter(|it| groups.contains(&it.name.as_str()))
+        .flat_map(|it| &it.rules)
+        .map(String::as_str)
+        .collect();
+    let (lets_in, takes_ssh) = match all.is_empty() && defaults.makes_network {
+        true => ("SSH, ping and your other machines".into(), true),
+        false => (or(&rules.join(", "), "nothing").to_owned(), rules.iter().any(|rule| allows_ssh(rule))),
     };
     let has = |name| !value(name).trim().is_empty();
     let has_key = has("ssh_keys") || has("key_pair") || !(defaults.ssh_keys.is_empty() || has("no_ssh_keys"));
     let login = match () {
         () if is_blank => "on its screen",
         () if offer.backup().is_some() => "as on its machine",
-        () if has_key && !lets_in.ends_with("nothing") => "by an SSH key",
+        () if has_key && takes_ssh => "by an SSH key",
         () if has("password") => "on its console, as root",
         () if has("user_data") => "as its user data says",
         () => "",
@@ -57,6 +67,15 @@ pub(super) async fn draw(visit: &Visit<'_>, offer: &Offer, is_blank: bool) -> Ma
             p.notice { "There will be no way in. " @if has_key { "Let SSH in" } @else { "Give it an SSH key" } ", or make a password." }
         }
     } }
+}
+
+fn allows_ssh(rule: &str) -> bool {
+    let traffic = rule.split('@').next().unwrap_or_default();
+    let has_port = |ports: &str| {
+        let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
+        Some((first.parse::<u16>().ok()?..=last.parse().ok()?).contains(&22))
+    };
+    ["all", "tcp"].contains(&traffic) || traffic.strip_prefix("tcp/").and_then(has_port) == Some(true)
 }
 
 /// Describes the size, and what it costs while it runs. `None` while a value is missing or wrong.

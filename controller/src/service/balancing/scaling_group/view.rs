@@ -4,7 +4,6 @@ use api::proto;
 use model::{
     ActivityEnd, GroupMember, LaunchTemplate, MemberStage, Network, Owned, Refresh, ScalingActivity, ScalingGroup,
     State, Subnet, SubnetId, TargetGroup, VmId,
-    health::{Grade, Health},
 };
 
 use crate::service::{balancing::launch_template::called, tenants::label, view};
@@ -45,7 +44,7 @@ pub(in crate::service) fn shown(state: &State, row: &ScalingGroup) -> proto::Sca
         members: row.members.iter().map(|(id, it)| member(state, *id, it)).collect(),
         activities: row.activities.iter().rev().map(|it| activity(state, it)).collect(),
         deleting: row.deleting,
-        health: view::health(health(state, row)),
+        health: view::health(model::health::of_scaling_group(state, row)),
         created_at_millis: row.created_at.0,
         labels: label::view(state, row),
         refreshes: row.refreshes.iter().rev().map(|it| refresh(row, it)).collect(),
@@ -151,25 +150,4 @@ fn activity(state: &State, it: &ScalingActivity) -> proto::ScalingActivity {
         started_at_millis: it.started_at.0,
         ended_at_millis: it.end.as_ref().map_or(0, |(at, _)| at.0),
     }
-}
-
-fn health(state: &State, row: &ScalingGroup) -> Health {
-    let runs = |id: &VmId| state.vms().get(id).is_some_and(model::Vm::keeps_running);
-    let serving = row.members.iter().filter(|(id, it)| it.stage == MemberStage::InService && runs(id)).count();
-    let (desired, mut remedy) = (row.desired as usize, String::new());
-    let count = format!("{serving} of {desired} machines are in service");
-    let (grade, reason) = match row.halted() {
-        _ if row.deleting => (Grade::Changing, "it is being deleted".into()),
-        Some(why) if serving < desired => {
-            remedy = format!("Mend the cause; then 'trefoil scaling-group set {}' lets it try again.", row.name);
-            (if serving == 0 { Grade::Down } else { Grade::Degraded }, format!("{count}, and it has halted: {why}"))
-        }
-        _ if row.refresh().is_some() => (Grade::Changing, "its members are being replaced".into()),
-        _ if serving < desired || row.members.values().any(|it| it.stage != MemberStage::InService) => {
-            (Grade::Changing, count)
-        }
-        _ if serving == 0 => (Grade::Off, "its size is 0".into()),
-        _ => (Grade::Ok, String::new()),
-    };
-    Health { grade, reason, remedy, ..Health::default() }
 }

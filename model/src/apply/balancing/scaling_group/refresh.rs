@@ -70,7 +70,7 @@ impl State {
         Ok(Reply::ScalingGroup(id))
     }
 
-    /// Without its template the launches fail, and so does the refresh.
+    /// Without its template, the refresh fails at its first step.
     pub(super) fn refresh_expired(&self, m: EntryContext, row: &mut ScalingGroup) {
         let version = self.launch_templates.get(&row.template).and_then(|it| self.version_of(it, row.version).ok());
         let (launches, old) = ((row.template, version.map_or(0, |it| it.0)), row.expired(m.now).collect());
@@ -97,11 +97,19 @@ impl State {
         Ok(Reply::ScalingGroup(id))
     }
 
-    /// Members that were not accepted go, so that the group does not shrink by deleting those that serve.
+    /// Members that were not accepted go, so that the group does not shrink by deleting those that serve. A cancel spares
+    /// those that the group needs for its size.
     pub(super) fn end_refresh(&mut self, m: EntryContext, row: &mut ScalingGroup, end: ActivityEnd) {
         let Some(refresh) = row.refresh() else { return };
         let (old, template) = (row.left_by(refresh).collect(), refresh.options.template);
-        if let Some(chosen) = template.filter(|_| end == ActivityEnd::Done) {
+        let is_whole = refresh.options.checkpoints.last().is_none_or(|last| *last == 100);
+        let surplus = row.members.values().filter(|it| it.stage.stays()).count().saturating_sub(row.desired as usize);
+        let most_to_go = match end {
+            _ if !row.does("delete") => 0,
+            ActivityEnd::Cancelled => surplus,
+            _ => usize::MAX,
+        };
+        if let Some(chosen) = template.filter(|_| is_whole && end == ActivityEnd::Done) {
             (row.template, row.version) = chosen;
         }
         if let Some(refresh) = row.refreshes.last_mut() {
@@ -109,7 +117,10 @@ impl State {
         }
         let on_trial: Vec<VmId> =
             row.members.iter().filter(|(_, it)| it.on_trial && it.stage.stays()).map(|(vm, _)| *vm).collect();
-        on_trial.into_iter().for_each(|vm| self.dismiss(m, row, vm, "the refresh ended before it was accepted", false));
+        for vm in on_trial.into_iter().rev().take(most_to_go) {
+            self.dismiss(m, row, vm, "the refresh ended before it was accepted", false);
+        }
+        row.members.values_mut().for_each(|it| it.on_trial = false);
         row.failure = None;
     }
 }

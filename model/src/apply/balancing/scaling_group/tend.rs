@@ -92,8 +92,12 @@ impl State {
                 Some(Upkeep::Expire) => self.refresh_expired(m, &mut row),
                 Some(Upkeep::EndRefresh(end)) => self.end_refresh(m, &mut row, end),
                 Some(Upkeep::Checkpoint) => {
+                    let left = row.refresh().map_or(0, |it| row.left_by(it).count());
                     if let Some(refresh) = row.refreshes.last_mut() {
-                        refresh.checkpoints_reached += 1;
+                        // In a small group, one member passes several checkpoints.
+                        let reached =
+                            refresh.options.checkpoints.iter().filter(|it| left <= refresh.kept_at(**it)).count();
+                        refresh.checkpoints_reached = reached as u32;
                         refresh.paused_until = m.now.plus_millis(refresh.options.pause_millis);
                     }
                 }

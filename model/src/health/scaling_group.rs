@@ -1,0 +1,39 @@
+//! The health of a scaling group: whether it has its size, and whether its last refresh failed.
+
+use super::{Grade, Health};
+use crate::{ActivityEnd, MemberStage, ScalingGroup, State, Vm, VmId};
+
+pub fn of_scaling_group(state: &State, row: &ScalingGroup) -> Health {
+    let runs = |id: &VmId| state.vms().get(id).is_some_and(Vm::keeps_running);
+    let serving = row.members.iter().filter(|(id, it)| it.stage == MemberStage::InService && runs(id)).count();
+    let (desired, name) = (row.desired as usize, &row.name);
+    let count = format!("{serving} of {desired} machines are in service");
+    match row.halted() {
+        _ if row.deleting => Health::new(Grade::Changing, "it is being deleted".to_owned()),
+        Some(why) if serving < desired => {
+            let grade = if serving == 0 { Grade::Down } else { Grade::Degraded };
+            Health::new(grade, format!("{count}, and it has halted: {why}"))
+                .remedy(format!("Mend the cause; then 'trefoil scaling-group set {name}' lets it try again."))
+                .alert("scaling-group-halted", row.id, format!("Scaling group {name} has halted: {why}."))
+        }
+        _ if row.refresh().is_some() => Health::new(Grade::Changing, "its members are being replaced".to_owned()),
+        _ if serving < desired || row.members.values().any(|it| it.stage != MemberStage::InService) => {
+            Health::new(Grade::Changing, count)
+        }
+        _ if serving == 0 => Health::new(Grade::Off, "its size is 0".to_owned()),
+        _ => of_last_refresh(row),
+    }
+}
+
+fn of_last_refresh(row: &ScalingGroup) -> Health {
+    let unfinished = row.refreshes.last().filter(|it| it.old.iter().any(|vm| row.members.contains_key(vm)));
+    let Some((_, ActivityEnd::Failed(why))) = unfinished.and_then(|it| it.end.as_ref()) else {
+        return Health::default();
+    };
+    let name = &row.name;
+    Health::new(Grade::Degraded, format!("its last refresh failed: {why}"))
+        .remedy(format!(
+            "Mend the cause and refresh it again, or bring all members to the group's version with 'trefoil scaling-group refresh {name} --skip-matching'."
+        ))
+        .alert("refresh-failed", row.id, format!("The refresh of scaling group {name} failed: {why}."))
+}
