@@ -7,6 +7,7 @@ use api::{
         ListVmsRequest, Quota, Vm,
     },
 };
+use futures::{StreamExt, TryStreamExt, stream};
 use testkit::test_cloud::{Stub, TENANT, TestCloud, until};
 
 async fn delete(cloud: &TestCloud, name: &str) {
@@ -46,7 +47,9 @@ async fn a_long_list_has_every_machine_once() {
         let call = |mut stub: Stub, request| async move { stub.create_vm(request).await };
         cloud.client.mutate(new_request_id(), body, call)
     };
-    let created = futures::future::try_join_all((0..MACHINES).map(create)).await.expect("machines are created");
+    // Sent all at once, the last call would wait for all others within its own timeout.
+    let created: Vec<Vm> =
+        stream::iter(0..MACHINES).map(create).buffered(30).try_collect().await.expect("machines are created");
     let mut ids: Vec<String> = created.into_iter().map(|vm| vm.id).collect();
     ids.sort_by_key(|id| (id.len(), id.clone()));
     let listed = cloud.trefoil_ok(&["vm", "list"]);

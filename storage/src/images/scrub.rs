@@ -5,6 +5,7 @@
 use std::{
     fs::{self, File},
     io::{self, Read},
+    os::unix::fs::DirBuilderExt,
     path::PathBuf,
     time::{Duration, SystemTime},
 };
@@ -61,7 +62,8 @@ impl ImageStore {
     }
 
     pub(super) fn note_hashed(&self, digest: Digest) {
-        _ = fs::create_dir_all(self.notes()).and_then(|()| File::create(self.notes().join(digest.to_string())));
+        let folder = fs::DirBuilder::new().recursive(true).mode(0o700).create(self.notes());
+        _ = folder.and_then(|()| File::create(self.notes().join(digest.to_string())));
     }
 
     pub(super) fn sweep_notes(&self) {
