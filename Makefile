@@ -22,7 +22,7 @@ only = $(if $(ONLY),--only "$$ONLY")
 help:
 	@echo 'make demo     a whole cloud on this machine, told step by step, verified and removed again (root; STORY=balancing|guests|storage|site-loss)'
 	@echo 'make accept   what the product promises, tried on clouds of its own: what, bar, seen, verdict'
-	@echo '              (PART=balancing|trust|surfaces|guests|house|networks|hosts|kvm|volumes|everyday|aws|unattended|offsite ONLY=part of a line)'
+	@echo '              (PART=balancing|trust|surfaces|guests|house|networks|hosts|kvm|volumes|everyday|aws|unattended|offsite|sizes ONLY=part of a line)'
 	@echo 'make check    format, clippy and tests of the crates that need neither RocksDB nor libvirt: a minute'
 	@echo 'make test     every check, and all but the long tests; ends with a line of counts (ONLY=part of a name: only those tests)'
 	@echo 'make test-long  what takes longer: guests that boot, drills, more faults, and three machines with systemd, installed by the manual (root)'
@@ -134,7 +134,7 @@ sabotage:
 
 bench:
 	@$(call optimised,trefoil bench)
-	@$(CARGO_TARGET_DIR)/release/bench --json $(CARGO_TARGET_DIR)/bench.json $(ARGS)
+	@etcd=$$(scripts/etcd); PATH=$${etcd:+$$etcd:}$$PATH $(CARGO_TARGET_DIR)/release/bench --json $(CARGO_TARGET_DIR)/bench.json $(ARGS)
 
 recovery:
 	@scripts/deps demo && $(call optimised,trefoil)

@@ -15,6 +15,9 @@ use serde::{Deserialize, Serialize};
 
 /// Encoding that both sides use.
 pub use model::format::encode;
+pub use standby::Standby;
+
+mod standby;
 
 /// The largest frame that a controller accepts. It is limited because any host of the cloud may send frames.
 pub const MAX_FRAME_BYTES: usize = 16 << 20;
@@ -43,6 +46,7 @@ pub enum FromAgent {
         survey: Survey,
         /// Empty from an agent of release 0.1.0.
         caller: Caller,
+        received: model::Received,
     },
     /// Answered by `Reported` with the same number.
     Reports {
@@ -124,7 +128,7 @@ pub enum ToAgent {
     Certificate(String),
     /// Everything up to this report number is in the log.
     Reported { number: u64 },
-    /// The first delta of a session is the whole assignment; each later one builds on those before.
+    /// The first delta of a session is the whole assignment, unless it is resumed; each later one builds on those before.
     #[serde(rename = "News")]
     Delta(Box<AssignmentDelta>),
     /// The cloud's feature level, at the start of a session and when it rises. Not sent at level 1, whose agents cannot read it.

@@ -20,3 +20,6 @@ pub use api::quantity;
 #[cfg(feature = "agent")]
 pub use nodeagent::data::read_backup;
 mod wait;
+
+#[cfg(feature = "controller")]
+pub use controller::memory::defer_huge_pages;

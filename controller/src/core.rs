@@ -70,6 +70,8 @@ pub(crate) struct Core {
     pub calls: durations::Calls,
     /// Limits how many sessions compute an assignment at once, so that a burst cannot starve other requests.
     pub turns: Semaphore,
+    /// Lets one session at a time compare a resumed assignment that has probably not changed.
+    pub resumed: Semaphore,
     /// Freed with the last session, so that only the leader holds it.
     network_cache: Mutex<Weak<NetworkCache>>,
     /// One permit for each report that is on its way through the log.
@@ -169,6 +171,7 @@ impl Core {
             wakeups: Wakeups::default(),
             calls: Default::default(),
             turns: Semaphore::new(turns()),
+            resumed: Semaphore::new(1),
             network_cache: Mutex::default(),
             reports: Semaphore::new(MOST_REPORTS as usize),
             queues: Default::default(),

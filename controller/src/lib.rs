@@ -16,6 +16,7 @@ mod hosts;
 mod http;
 mod leader;
 mod listen;
+pub mod memory;
 mod metrics;
 mod run;
 mod service;

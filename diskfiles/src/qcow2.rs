@@ -18,6 +18,8 @@ const COMPRESSED: u64 = 1 << 62;
 const ZERO: u64 = 1;
 /// The incompatible feature that changes nothing for a reader: refcounts may be out of date.
 const DIRTY: u64 = 1;
+/// The incompatible feature by which clusters are not compressed with deflate. Only zstd is specified.
+const ZSTD: u64 = 1 << 3;
 /// The incompatible feature by which an L2 entry has a second word: a map of the cluster's 32 parts.
 const SUBCLUSTERS: u64 = 1 << 4;
 /// Largest L1 table that QEMU opens. Its refcount tables are smaller.
@@ -35,6 +37,7 @@ struct Layer {
     size: u64,
     cluster_bits: u64,
     l1: Device,
+    features: u64,
     /// The L2 table that was used last, with its number. It is empty if the file has none there.
     table: RefCell<Option<(u64, Vec<u8>)>>,
 }
@@ -133,8 +136,8 @@ impl Blocks for Chain {
 impl Layer {
     fn open(file: Device) -> Result<Self> {
         let (head, features) = header(&file)?;
-        if features & !DIRTY != 0 || big(&head, 32, 4) != 0 {
-            let forms = "zstd, subclusters, encryption or a data file";
+        if features & !(DIRTY | ZSTD | SUBCLUSTERS) != 0 || big(&head, 32, 4) != 0 {
+            let forms = "encryption or a data file";
             return Err(Error::Unreadable(format!("its disk is qcow2 with {forms}; back up a machine made from it")));
         }
         let (cluster_bits, size, l1_bytes) = (big(&head, 20, 4), big(&head, 24, 8), big(&head, 36, 4) * 8);
@@ -142,7 +145,7 @@ impl Layer {
         if size > MOST_DISK_BYTES || l1_bytes > MOST_L1_BYTES.min(l1.size()) {
             return Err(damaged("the header of its disk"));
         }
-        Ok(Self { file, size, cluster_bits, l1, table: RefCell::new(None) })
+        Ok(Self { file, size, cluster_bits, l1, features, table: RefCell::new(None) })
     }
 
     fn cluster(&self) -> u64 {
@@ -154,7 +157,9 @@ impl Layer {
         if offset >= self.size {
             return Ok((Place::Zeros, most));
         }
-        let (cluster, span) = (self.cluster(), self.cluster() * self.cluster() / 8);
+        let cluster = self.cluster();
+        let (entry_bytes, unit) = if self.features & SUBCLUSTERS == 0 { (8, cluster) } else { (16, cluster / 32) };
+        let span = cluster * cluster / entry_bytes;
         let most = most.min(self.size - offset);
         if offset / span >= self.l1.size() / 8 {
             return Ok((Place::Below, most));
@@ -167,15 +172,25 @@ impl Layer {
         if table.is_empty() {
             return Ok((Place::Below, most));
         }
-        let place_of = |offset: u64| Place::of(big(table, (offset % span / cluster * 8) as usize, 8), offset % cluster);
-        let (place, mut length) = (place_of(offset), cluster - offset % cluster);
+        let place_of = |offset: u64| {
+            let at = (offset % span / cluster * entry_bytes) as usize;
+            let whole = Place::of(big(table, at, 8), offset % cluster);
+            if unit == cluster {
+                whole
+            } else {
+                whole.of_subcluster(big(table, at + 8, 8) >> (offset % cluster / unit))
+            }
+        };
+        let place = place_of(offset);
+        let first = if matches!(place, Place::Compressed(_)) { cluster } else { unit };
+        let mut length = first - offset % first;
         let goes_on = |length: u64| match place {
             Place::At(at) => place_of(offset + length) == Place::At(at + length),
             Place::Compressed(_) => false,
             Place::Below | Place::Zeros => place_of(offset + length) == place,
         };
         while length < most && goes_on(length) {
-            length += cluster;
+            length += unit;
         }
         Ok((place, length.min(most)))
     }
@@ -202,6 +217,16 @@ impl Layer {
         let (at, last_sector) = compressed(entry, self.cluster_bits);
         let packed = self.file.window(at, last_sector + 512 - at);
         let (packed, mut cluster) = (packed.bytes(0, packed.size())?, vec![0; self.cluster() as usize]);
+        if self.features & ZSTD != 0 {
+            // The last sector may hold the beginning of the next cluster.
+            let frame = zstd::zstd_safe::find_frame_compressed_size(&packed).ok().and_then(|end| packed.get(..end));
+            let length = frame.and_then(|frame| zstd::bulk::decompress_to_buffer(frame, &mut cluster).ok());
+            return if length == Some(cluster.len()) {
+                Ok(cluster)
+            } else {
+                Err(damaged("a compressed cluster of its disk"))
+            };
+        }
         match decompress_slice_iter_to_slice(&mut cluster, [&packed[..]].into_iter(), false, true) {
             Ok(length) if length == cluster.len() => Ok(cluster),
             Err(TINFLStatus::HasMoreOutput) => Ok(cluster),
@@ -211,6 +236,16 @@ impl Layer {
 }
 
 impl Place {
+    /// Narrows a cluster's place to one subcluster. Bit 0 of `map` says that it is allocated, and bit 32 that it is zeros.
+    fn of_subcluster(self, map: u64) -> Self {
+        match self {
+            Self::Compressed(_) => self,
+            _ if map & (1 << 32) != 0 => Self::Zeros,
+            _ if map & 1 != 0 => self,
+            _ => Self::Below,
+        }
+    }
+
     /// Reads an L2 entry, for the byte at `within` its cluster.
     fn of(entry: u64, within: u64) -> Self {
         match entry {

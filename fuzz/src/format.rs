@@ -79,6 +79,7 @@ fn from_agents() -> Vec<FromAgent> {
             HostCommand::Attach { address, underlay, hypervisor, capacity, bridges, mtu, wiring, level, .. } => {
                 let (version, survey) = ("0.1.0".into(), Default::default());
                 FromAgent::Hello {
+                    received: Default::default(),
                     version,
                     address,
                     underlay,

@@ -183,6 +183,7 @@ impl Command {
                 | InvoiceCommand::Close { .. }
                 | InvoiceCommand::Credit { .. }
                 | InvoiceCommand::DeleteCredit { .. } => Right::Operator,
+                InvoiceCommand::Archive { .. } => Right::Controller,
             },
             Self::Volume(command) => match command {
                 O::Create { .. }

@@ -17,6 +17,8 @@ pub enum Key {
     InvoiceLines { invoice: InvoiceId, part: u32 },
     /// Holds an `audit::Record`.
     Audit { trail: TenantId, slot: u64 },
+    /// Holds a `Vec<BillLine>`: a part of [`crate::ArchivedUse`].
+    Use { tenant: TenantId, part: u32 },
 }
 
 impl State {

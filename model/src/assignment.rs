@@ -151,6 +151,8 @@ pub struct DesiredBackup {
     pub is_awaited: bool,
     /// A bit for the slot of each volume that is copied beside the root.
     pub slots: u16,
+    /// The copy is compressed, if it is a full one.
+    pub compress: bool,
 }
 
 /// A backup to boot as a test, in no network.
@@ -355,6 +357,7 @@ impl State {
                 extent: vm.backups.extent(),
                 is_awaited: vm.backups.pending_kind().is_some(),
                 slots: self.slots_to_copy(vm),
+                compress: vm.backups.pending_kind().is_none() && self.compresses_backups(),
             }),
             moves,
             recovery: vm.recovery,
@@ -383,6 +386,10 @@ impl State {
             deleted: own && vm.wanted == Wanted::Deleted,
             directs: self.directed_by(vm.id).map(|balancer| self.desired_director(balancer, vm.id)),
         })
+    }
+
+    fn compresses_backups(&self) -> bool {
+        self.knows(crate::level::SIZES) && self.setting(setting::COMPRESS_BACKUPS) != 0
     }
 
     fn desired_rehearsal(&self, node: &Node, image: &Image) -> Option<DesiredRehearsal> {

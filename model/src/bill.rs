@@ -62,7 +62,7 @@ pub struct Bill {
     pub total_nano: u128,
 }
 
-/// Bills a tenant for the part of `from..to` that is not invoiced yet. Ongoing usage is counted up to `now`, the reader's time,
+/// Bills a tenant for the part of `from..to` that is neither invoiced nor archived. Ongoing usage is counted up to `now`, the reader's time,
 /// because the last log entry may be old. A `now` before the last entry counts as that entry's time.
 pub fn bill(state: &State, tenant: TenantId, from: Timestamp, to: Timestamp, now: Timestamp) -> Bill {
     let mut account = Account::open(state, tenant, from, to, now);
@@ -71,7 +71,7 @@ pub fn bill(state: &State, tenant: TenantId, from: Timestamp, to: Timestamp, now
 }
 
 /// A bill that is being computed in steps. The state may change between steps. Usage that ended before the first step changes only
-/// when an invoice is closed, and the caller must check for that.
+/// when it is invoiced or archived, and the caller must check for that.
 pub struct Account {
     tenant: TenantId,
     from: Timestamp,
@@ -108,8 +108,26 @@ impl Account {
             }
         });
         let lines = open.filter_map(|line| cut(line, from, to)).collect();
+        Self { lines, ..Self::empty(state, tenant, from, to) }
+    }
+
+    /// Opens an account without the ongoing usage, for lines from the archive.
+    pub fn empty(state: &State, tenant: TenantId, from: Timestamp, to: Timestamp) -> Self {
         let prices = state.prices().iter().map(|(since, price)| (*since, *price)).collect();
-        Self { tenant, from, to, prices, lines, left: 0..=state.cluster().last_line, opened_at: state.now() }
+        Self {
+            tenant,
+            from,
+            to,
+            prices,
+            lines: Vec::new(),
+            left: 0..=state.cluster().last_line,
+            opened_at: state.now(),
+        }
+    }
+
+    /// Adds what these lines have of the account's period.
+    pub fn add(&mut self, lines: Vec<BillLine>) {
+        self.lines.extend(lines.into_iter().filter_map(|line| cut(line, self.from, self.to)));
     }
 
     /// Reads the next lines of ended use, from the same state or a later one. Returns false when there are no more.
@@ -132,7 +150,7 @@ impl Account {
     }
 
     /// Splits each unmerged line at price changes, so that a line has one price.
-    pub(crate) fn cut_at_prices(&mut self) {
+    pub fn cut_at_prices(&mut self) {
         let mut later = Vec::new();
         for line in self.lines.iter_mut().filter(|line| line.millis == 0) {
             for (since, _) in self.prices.range(line.from.plus_millis(1)..line.to).rev() {
@@ -154,9 +172,14 @@ impl Account {
             lines = gathered(lines);
         }
         lines.sort_by_key(|line| (line.resource, line.from));
-        let sum = lines.iter().fold(0u128, |sum, line| sum.saturating_add(line.exact));
-        Bill { from, to, lines, total_nano: sum.saturating_add(EXACT_PER_NANO / 2) / EXACT_PER_NANO }
+        let total_nano = sum(&lines).saturating_add(EXACT_PER_NANO / 2) / EXACT_PER_NANO;
+        Bill { from, to, lines, total_nano }
     }
+}
+
+/// Returns the unrounded amount of all lines.
+pub fn sum(lines: &[BillLine]) -> u128 {
+    lines.iter().fold(0, |sum, line| sum.saturating_add(line.exact))
 }
 
 /// Sums up the lines that share resource, state and weight.

@@ -216,7 +216,11 @@ impl Command {
                 VolumeCommand::SetBackups { .. } | VolumeCommand::Create { source: crate::VolumeSource::Part(..), .. },
             )
             | Self::Node(NodeCommand::ReleaseAddresses { .. })
-            | Self::Invoice(InvoiceCommand::DeleteCredit { .. })
+            | Self::Invoice(
+                InvoiceCommand::DeleteCredit { .. }
+                | InvoiceCommand::Archive { .. }
+                | InvoiceCommand::Close { archived: Some(_), .. },
+            )
             | Self::Image(ImageCommand::DropReplica { .. })
             | Self::Cloud(CloudCommand::Note { .. }) => true,
             _ => false,

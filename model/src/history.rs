@@ -20,7 +20,7 @@ pub const VMS: u8 = 9;
 /// Returns whether a table has a history. These have none: join tokens, parameters, meters and unbilled usage, cached replies,
 /// uploads, carriers of VNIs, stored SSH keys, former hosts, and the archive with its counters.
 pub fn is_kept(table: u8) -> bool {
-    !matches!(table, 2 | 10 | 13..=15 | 17 | 18 | 24 | 25 | 36 | 50 | 51 | crate::archive::TABLE)
+    !matches!(table, 2 | 10 | 13..=15 | 17 | 18 | 24 | 25 | 36 | 50 | 51 | 68 | crate::archive::TABLE)
 }
 
 /// A point in the history.

@@ -62,7 +62,7 @@ pub use apply::Applied;
 pub use assignment::{
     Assignment, DesiredBackup, DesiredDevices, DesiredImage, DesiredNetwork, DesiredNic, DesiredVm, DesiredVolume,
     Leaving, MoveEnd, NetworkCache, NicRef, Power, Why,
-    delta::{AssignmentDelta, Known},
+    delta::{AssignmentDelta, Known, Received},
 };
 pub use basis::{Basis, Credential};
 pub use calendar::{TimeOfDay, TimeZone};

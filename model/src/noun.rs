@@ -23,7 +23,7 @@ pub use growing::Growing;
 pub use hardware::{Accelerator, Hardware, HardwareChoice, HardwareKind, HostProblem, Offer, SecureBoot, Survey};
 pub use image::{Image, ImageFormat, ReplicaState};
 pub use internet_gateway::*;
-pub use invoice::{Credit, Invoice, Seller};
+pub use invoice::{ArchivedSum, ArchivedUse, Credit, Invoice, Seller};
 pub use job::{JobId, StorageJob, Work};
 pub use key_pair::*;
 pub use label::{LabelChange, LabelCommand, LabelTarget, Labelled, Labels, Thing};

@@ -89,6 +89,7 @@ pub const BILL_VCPU: &str = "bill-vcpu-milli";
 pub const BILL_MEMORY: &str = "bill-memory-milli-per-gib";
 pub const COPY_REPAIR: &str = "copy-repair-millis";
 pub const CONNECTION_LIMIT: &str = "connection-limit";
+pub const COMPRESS_BACKUPS: &str = "compress-backups";
 pub const USUAL_CONNECTION_LIMIT: u64 = 20_000;
 pub const IMPORT_PRIVATE_URLS: &str = "import-private-urls";
 
@@ -379,6 +380,7 @@ pub const SETTINGS: &[Setting] = &[
         1_000_000,
         "connections from a network on one host to the outside, and to each floating IP; one caller gets half of those",
     ),
+    setting(COMPRESS_BACKUPS, 1, 0, 1, "1: hosts compress each full backup after it is copied; 0: they do not"),
 ];
 
 /// The first and the last UDP port that a cloud's tunnels may use. IANA assigned the first to VXLAN. The range is small because
@@ -415,6 +417,7 @@ pub fn level(name: &str) -> u32 {
         OFFSITE_POINT | OFFSITE_BEHIND | OFFSITE_DRILL | OFFSITE_DRILL_GIB => level::OFFSITE,
         COPY_REPAIR => level::BASIS,
         CONNECTION_LIMIT => level::APPLIED,
+        COMPRESS_BACKUPS => level::SIZES,
         _ => 1,
     }
 }

@@ -135,6 +135,7 @@ tables! {
     66 offsite_files: Digest, crate::OffsiteFile => offsite_files;
     /// What each machine and volume came back with, after the site was lost.
     67 restored: Resource, crate::offsite::Cover => restored;
+    68 archived_use: TenantId, crate::ArchivedUse;
 }
 
 /// Read access to the state.
@@ -208,6 +209,10 @@ impl State {
     /// Returns the end of a tenant's last invoice; 0 before the first.
     pub fn closed_until(&self, tenant: TenantId) -> Timestamp {
         self.invoices_of(tenant).next_back().map(|invoice| invoice.to).unwrap_or_default()
+    }
+    /// Returns a tenant's archived use, unless all of it is invoiced.
+    pub fn archived_use(&self, tenant: TenantId) -> Option<&crate::ArchivedUse> {
+        self.archived_use.get(&tenant).filter(|it| !it.parts.is_empty())
     }
     /// Iterates over the credits for a tenant's next invoice.
     pub fn credits_of(&self, tenant: TenantId) -> impl Iterator<Item = &Credit> {

@@ -163,6 +163,34 @@ proptest! {
         })?;
     }
 
+    /// Another controller takes over each host after every seventh entry, with a state that it has loaded from disk.
+    #[test]
+    fn a_resumed_session_sends_only_what_has_changed(dice in dice(ENTRIES)) {
+        let (mut hosts, mut count) = (BTreeMap::<NodeId, (model::Received, Option<Assignment>)>::new(), 0);
+        run(&dice, |_, _, entry, _, after| {
+            count += 1;
+            if count % 7 != 0 {
+                return Ok(());
+            }
+            let loaded = State::load(after.rows().map(|it| (it.table, it.key, it.row.unwrap()))).unwrap();
+            for node in after.nodes().values() {
+                let (received, whole) = hosts.entry(node.id).or_default();
+                for (state, is_again) in [(after, false), (&loaded, true)] {
+                    let mut known = Known::default();
+                    state.resume(node.id, received.clone(), &mut known);
+                    let delta = state.assignment_delta(node.id, &mut known).unwrap();
+                    if is_again && node.unbroken_since != 0 && !state.awaits(node.id) {
+                        prop_assert!(delta.is_resumed && delta.is_empty(), "{delta:?}");
+                    }
+                    let builds_on = received.note(&delta, true);
+                    *whole = Some(delta.onto(whole.as_ref().filter(|_| builds_on)));
+                    prop_assert_eq!(&*whole, &state.assignment(node.id), "after {:?}", entry);
+                }
+            }
+            Ok(())
+        })?;
+    }
+
     #[test]
     fn a_ghost_frees_its_name_and_keeps_its_address(dice in dice(ENTRIES)) {
         run(&dice, |_, _, _, _, after| {

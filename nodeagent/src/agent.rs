@@ -282,6 +282,7 @@ pub async fn run_in(
     let heard = Heard {
         assignment: watch::Sender::new(None),
         incarnation: watch::Sender::new(0),
+        unbroken_since: watch::Sender::new(0),
         beat_targets: watch::Sender::new(known.clone()),
         beat_key: watch::Sender::new(member.beat_key),
     };
@@ -296,6 +297,8 @@ pub async fn run_in(
         leases: leases.clone(),
         heard: heard.clone(),
         leader,
+        standby: Default::default(),
+        received: Default::default(),
     };
     let sender = AgentSender::new(view, leases.clone(), heard.incarnation.subscribe(), leads);
     let beats = Beats {
@@ -310,7 +313,7 @@ pub async fn run_in(
     tracing::info!(node = %member.node, name = member.name, cluster = member.cluster, %listen, "the agent runs");
 
     let mut parts = JoinSet::new();
-    let (assignments, incarnation) = (heard.assignment.subscribe(), heard.incarnation.subscribe());
+    let (assignments, incarnation) = (heard.assignment.subscribe(), heard.unbroken_since.subscribe());
     parts.spawn(async move { executor.run(assignments, incarnation).await.context("the journal cannot be written") });
     let assigned = heard.assignment.subscribe();
     parts.spawn(metadata::serve(host.clone(), assigned.clone()));

@@ -30,6 +30,7 @@ use volumes::GuestVolumes;
 pub mod access;
 pub mod archive;
 pub mod capabilities;
+pub mod compression;
 #[cfg(test)]
 pub mod contract;
 pub mod devices;
@@ -87,6 +88,8 @@ pub struct GuestSpec {
     pub seed_revision: u32,
     /// The guest should link the device names of EC2 to its volumes.
     pub links_devices: bool,
+    /// A new overlay gets subclusters, so that a small first write copies nothing from the base.
+    pub subclusters: bool,
     pub hardware: Hardware,
     pub disk_limit: DiskLimit,
     /// The machine's volumes, as the assignment has them. A root volume takes the place of the overlay.

@@ -16,7 +16,7 @@ use std::{
     fmt, future,
     net::{IpAddr, SocketAddr},
     path::PathBuf,
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
@@ -25,12 +25,11 @@ use api::{
     client::LEADER_KEY,
     proto::{Frame, node_session_client::NodeSessionClient},
     resolver,
-    session::{Caller, FromAgent, MAX_ASSIGNMENT_FRAME_BYTES, Receipt, Roster, ToAgent},
-    tls::{KeyAndRequest, connect_session, make_key_and_csr},
+    session::{Caller, FromAgent, MAX_ASSIGNMENT_FRAME_BYTES, Receipt, Roster, Standby, ToAgent},
+    tls::{KeyAndRequest, make_key_and_csr},
 };
 use model::{
-    Assignment, Held, Phase, VolumeStock,
-    assignment::Power,
+    Assignment, Received,
     format::{decode, encode},
     level,
 };
@@ -42,16 +41,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use crate::{
-    attachment::Attachment,
-    clock,
-    hypervisor::{Guest, GuestPower, Hypervisor, volumes},
-    lease::Leases,
-    membership,
-    network::Network,
-    outbox::Outbox,
-    pool::local::Local,
-    trust::Trust,
+    attachment::Attachment, clock, hypervisor::Hypervisor, lease::Leases, membership, network::Network, outbox::Outbox,
+    pool::local::Local, trust::Trust,
 };
+
+mod stock;
+
+pub(crate) use stock::stock;
 
 /// A controller has this long to accept a session: it commits an entry for it, which may have to wait for an election.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -81,6 +77,8 @@ pub struct Heard {
     pub assignment: watch::Sender<Option<Arc<Assignment>>>,
     /// 0 before the first session.
     pub incarnation: watch::Sender<u64>,
+    /// The last incarnation before which the host may have been lost. The quorum has all reports since.
+    pub unbroken_since: watch::Sender<u64>,
     pub beat_targets: watch::Sender<Vec<String>>,
     pub beat_key: watch::Sender<BeatKey>,
 }
@@ -116,6 +114,9 @@ pub struct Session {
     pub heard: Heard,
     /// The controller that most recently claimed leadership in a heartbeat response.
     pub leader: watch::Receiver<Option<SocketAddr>>,
+    pub standby: Standby,
+    /// Describes `heard.assignment`.
+    pub received: Mutex<Received>,
 }
 
 /// Reason why a session is over, or never began.
@@ -191,6 +192,9 @@ impl Session {
             tried.push(endpoint.clone());
             let end = self.attach(&endpoint, &hello).await;
             said.push(format!("{endpoint}: {end}"));
+            if !matches!(end, End::Refused { .. }) {
+                self.standby.forget(&endpoint);
+            }
             match end {
                 End::Lost(why) => {
                     tracing::warn!(controller = endpoint, why, "the session with the leader was lost");
@@ -211,13 +215,15 @@ impl Session {
         }
         if unknown {
             self.trust.show_another();
+            self.standby.clear();
         }
         Err(said)
     }
 
     /// Runs one session from its beginning to its end.
     async fn attach(&self, endpoint: &str, hello: &FromAgent) -> End {
-        let channel = match connect_session(endpoint, &self.trust.to_controllers()) {
+        let tls = self.trust.to_controllers();
+        let channel = match self.standby.channel(endpoint, &tls) {
             Ok(channel) => channel,
             Err(error) => return End::Unreachable(error.to_string()),
         };
@@ -247,13 +253,24 @@ impl Session {
             }
         }
         tracing::info!(controller = endpoint, incarnation, "in session with the leader");
-        self.hear(welcome, &mut None);
+        self.hear(welcome, &mut false);
         self.outbox.reopen();
         tokio::select! {
             end = self.talk(&tell, &mut answers) => end,
+            never = self.standby.keep(|| self.other_controllers(endpoint), &tls) => never,
             () = self.led_elsewhere(endpoint) => End::Lost("another controller leads, as it answers heartbeats".into()),
             () = self.gained_kvm(hello) => End::Lost("it goes on with KVM".into()),
         }
+    }
+
+    /// Returns addresses, not names, because the answer to a heartbeat tells the leader by its address.
+    fn other_controllers(&self, endpoint: &str) -> Vec<String> {
+        let targets = self.heard.beat_targets.borrow().clone();
+        let others = targets
+            .iter()
+            .filter(|target| *target != endpoint)
+            .flat_map(|target| resolver::known(target, resolver::AT_REST));
+        others.map(|address| address.to_string()).filter(|address| address != endpoint).collect()
     }
 
     /// Waits until KVM works on a host whose hello said that it emulates. Only a hello tells the quorum the kind.
@@ -293,62 +310,68 @@ impl Session {
     }
 
     async fn talk(&self, tell: &mpsc::Sender<Frame>, answers: &mut Streaming<Frame>) -> End {
-        let (mut assigned, mut asked, mut has_receipt) = (None, None, false);
+        let (mut has_delta, mut asked, mut has_receipt) = (false, None, false);
         loop {
             let deliver = async {
                 let room = tell.reserve().await.ok()?;
                 room.send(frame(&self.outbox.next().await));
                 Some(())
             };
-            tokio::select! {
-                            heard = next(answers) => match heard {
-                                Ok(ToAgent::Renew) => match make_key_and_csr() {
-                                    Ok(KeyAndRequest { key_pem, csr_der }) => {
-                                        if tell.send(frame(&FromAgent::CertificateRequest(csr_der.clone()))).await.is_err() {
-                                            return End::Lost("the stream was closed".into());
-                                        }
-                                        asked = Some(KeyAndRequest { key_pem, csr_der });
-                                    }
-                                    Err(error) => tracing::warn!(%error, "this host's key cannot be renewed"),
-                                },
-                                Ok(ToAgent::Certificate(pem)) => {
-                                    let Some(asked) = asked.take() else { return End::Lost("an unasked certificate came".into()) };
-                                    match self.trust.renew(asked, pem) {
-                                        Ok(()) => return End::Lost("it goes on under a new key".into()),
-                                        Err(error) => tracing::error!(%error, kind = "node-without-session", "alert: this host's new certificate cannot be used"),
-                                    }
-                                }
-                                Ok(ToAgent::Receipt(receipt)) => {
-                                    has_receipt = true;
-            self.attachment.set_time(receipt.now);
-                                    self.keep_receipt(Some(receipt)).await;
-                                }
-                                Ok(message) => {
-                                    // A leader of release 0.1.0 gives none, and an old one would understate what this host has seen.
-                                    if matches!(message, ToAgent::Delta(_)) && !std::mem::replace(&mut has_receipt, true) {
-                                        self.keep_receipt(None).await;
-                                    }
-                                    self.hear(message, &mut assigned);
-                                }
-                                Err(End::Refused { why, .. } | End::Unknown(why) | End::Unreachable(why) | End::Lost(why)) => {
-                                    return End::Lost(why);
-                                }
-                            },
-                            delivered = deliver => if delivered.is_none() {
-                                return End::Lost("the stream was closed".into());
-                            },
+            let heard = tokio::select! {
+                heard = next(answers) => heard,
+                delivered = deliver => match delivered {
+                    Some(()) => continue,
+                    None => return End::Lost("the stream was closed".into()),
+                },
+            };
+            match heard {
+                Ok(ToAgent::Renew) => match make_key_and_csr() {
+                    Ok(KeyAndRequest { key_pem, csr_der }) => {
+                        if tell.send(frame(&FromAgent::CertificateRequest(csr_der.clone()))).await.is_err() {
+                            return End::Lost("the stream was closed".into());
                         }
+                        asked = Some(KeyAndRequest { key_pem, csr_der });
+                    }
+                    Err(error) => tracing::warn!(%error, "this host's key cannot be renewed"),
+                },
+                Ok(ToAgent::Certificate(pem)) => {
+                    let Some(asked) = asked.take() else { return End::Lost("an unasked certificate came".into()) };
+                    self.standby.clear();
+                    match self.trust.renew(asked, pem) {
+                        Ok(()) => return End::Lost("it goes on under a new key".into()),
+                        Err(error) => {
+                            tracing::error!(%error, kind = "node-without-session", "alert: this host's new certificate cannot be used")
+                        }
+                    }
+                }
+                Ok(ToAgent::Receipt(receipt)) => {
+                    has_receipt = true;
+                    self.attachment.set_time(receipt.now);
+                    self.keep_receipt(Some(receipt)).await;
+                }
+                Ok(message) => {
+                    // A leader of release 0.1.0 gives none, and an old one would understate what this host has seen.
+                    if matches!(message, ToAgent::Delta(_)) && !std::mem::replace(&mut has_receipt, true) {
+                        self.keep_receipt(None).await;
+                    }
+                    self.hear(message, &mut has_delta);
+                }
+                Err(end) => return End::Lost(end.to_string()),
+            }
         }
     }
 
-    /// `assigned` is the assignment to which the session's next incremental update applies.
-    fn hear(&self, message: ToAgent, assigned: &mut Option<Arc<Assignment>>) {
+    /// `has_delta` says whether this session has brought one.
+    fn hear(&self, message: ToAgent, has_delta: &mut bool) {
         match message {
             ToAgent::Welcome { incarnation, roster, beat_key, since, .. } => {
                 self.take(roster);
                 self.leases.welcomed(incarnation, since);
                 self.heard.beat_key.send_replace(BeatKey(beat_key));
-                self.heard.incarnation.send_replace(incarnation);
+                let before = self.heard.incarnation.send_replace(incarnation);
+                if !(1..=before).contains(&since) {
+                    self.heard.unbroken_since.send_replace(incarnation);
+                }
             }
             ToAgent::Roster(roster) => self.take(roster),
             // `talk` handles these messages when they arrive.
@@ -357,8 +380,10 @@ impl Session {
             ToAgent::Level(level) => self.outbox.set_level(level),
             ToAgent::Delta(delta) => {
                 self.attachment.assigned();
-                *assigned = Some(delta.onto(assigned.as_deref()).into());
-                self.heard.assignment.send_replace(assigned.clone());
+                let is_first = !std::mem::replace(has_delta, true);
+                let builds_on = self.received.lock().unwrap_or_else(PoisonError::into_inner).note(&delta, is_first);
+                let before = self.heard.assignment.borrow().clone().filter(|_| builds_on);
+                self.heard.assignment.send_replace(Some(delta.onto(before.as_deref()).into()));
             }
         }
     }
@@ -414,44 +439,9 @@ impl Session {
             mtu: network.tunnel_mtu(),
             survey,
             caller: Caller { nonce, incarnation, receipt },
+            received: self.received.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         })
     }
-}
-
-/// Lists the guests and volumes that this host holds, for a quorum that may know less. Never waits for Ceph.
-pub(crate) fn stock(
-    hypervisor: &dyn Hypervisor,
-    local: &Local,
-    obeyed: Option<&Assignment>,
-) -> anyhow::Result<FromAgent> {
-    let (guests, scanned) = volumes::scan(hypervisor)?;
-    let (open, arrived) = (volumes::stock(hypervisor, &guests)?, volumes::arrived(hypervisor, &guests)?);
-    let volumes = VolumeStock { open, files: local.volumes()?, arrived };
-    let phase = |guest: &Guest| {
-        Some(match guest.power {
-            // Nobody has suspended a guest that waits for its clients to enter the log.
-            _ if scanned.held.contains(&guest.vm) => Phase::Running,
-            GuestPower::Running => Phase::Running,
-            GuestPower::Suspended | GuestPower::Asleep | GuestPower::Stalled => Phase::Suspended,
-            GuestPower::Off(_) => Phase::Stopped,
-            GuestPower::Arriving => return None,
-            // A guest that was handed over will run here under the last assignment. Any other is still the source's.
-            GuestPower::Arrived => {
-                match obeyed?.vms.iter().find(|it| (it.vm, it.epoch) == (guest.vm, guest.epoch))?.power {
-                    Power::Running => Phase::Running,
-                    Power::Suspended => Phase::Suspended,
-                    Power::Stopped => Phase::Stopped,
-                    Power::Arriving | Power::Absent => return None,
-                }
-            }
-        })
-    };
-    let held = |guest: &Guest| Some((guest.vm, Held { epoch: guest.epoch, phase: phase(guest)? }));
-    let guests = guests.iter().filter_map(held).collect();
-    Ok(match volumes == VolumeStock::default() {
-        true => FromAgent::Stock(guests),
-        false => FromAgent::StockWithVolumes(guests, volumes),
-    })
 }
 
 async fn addresses(endpoint: &str) -> Vec<SocketAddr> {

@@ -209,6 +209,7 @@ impl Host {
             base_parts: Default::default(),
             seed_revision: 0,
             links_devices: false,
+            subclusters: true,
             hardware: Default::default(),
             disk_limit: Default::default(),
             volumes: vec![],

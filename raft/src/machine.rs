@@ -1,7 +1,7 @@
 //! The Raft state machine. It holds the model's `State` in memory, writes changed rows to disk, and has the state's hash for
 //! comparison between replicas.
 //!
-//! A chunk of entries changes the memory under the write lock. Its changed rows then go to disk in one write. Only then do the
+//! A chunk of entries changes the memory under the write lock. Its changed rows then go to the tables in one write. Only then do the
 //! proposers get their replies, and the applied index advances.
 
 use std::{
@@ -232,8 +232,9 @@ impl Machine {
         }
         let (rows, changes) = gathered.into_parts();
         (batch.rows, batch.applied) = (rows, Some(applied));
-        self.shared.tables.write(&batch).map_err(io::Error::other)?;
-        self.remember(hashes, HashAt { index: applied.index, hash: batch.hash });
+        let latest = HashAt { index: applied.index, hash: batch.hash };
+        self.shared.tables.write(batch).map_err(io::Error::other)?;
+        self.remember(hashes, latest);
         self.shared.feed.extend(applied.index, changes);
         *self.shared.last_applied.lock().unwrap_or_else(PoisonError::into_inner) = Some(applied);
         self.shared.applied.send_replace(applied.index);

@@ -32,10 +32,10 @@ use crate::{
 
 /// Length of the queue of broken streams. One is enough to start a check, so more are dropped.
 pub const BROKEN_STREAMS: usize = 8;
-/// Number of attempts, both for probing the leader's port and for requesting a pre-vote. A killed process closes its connections
-/// and its port within milliseconds, in any order. The other voters see that at about the same time.
-const ATTEMPTS: u32 = 4;
-const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(20);
+/// Pauses in milliseconds after each probe of the leader's port, and after each request for a pre-vote. A killed process closes its
+/// connections and its port within milliseconds, in any order. The other voters see that at about the same time.
+const AFTER_PROBES: [u64; 7] = [1, 1, 2, 4, 12, 20, 40];
+const AFTER_PRE_VOTES: [u64; 5] = [5, 10, 20, 20, 25];
 /// Delay between the candidacies of successive voters, to avoid split votes. A vote takes a sync and a round trip.
 const TURN: Duration = Duration::from_millis(60);
 /// Timeout of a probe. A host that is up refuses the connection within a round trip. Longer silence is left to the election timers.
@@ -95,14 +95,14 @@ impl Core {
         let mut survivors = self.voters().into_iter().filter(|id| *id != leader.0);
         let Some(turn) = survivors.position(|id| id == self.id) else { return };
         sleep(TURN * u32::try_from(turn).unwrap_or(u32::MAX)).await;
-        for _ in 0..ATTEMPTS {
+        for pause in AFTER_PRE_VOTES.map(Duration::from_millis) {
             let now = self.raft.server_metrics().borrow_watched().clone();
             // This voter is a candidate already, has voted for another candidate, or has a new leader.
             if now.vote != vote || now.state != ServerState::Follower {
                 return;
             }
             let _ = self.raft.trigger().elect(true).await;
-            sleep(BETWEEN_ATTEMPTS).await;
+            sleep(pause).await;
         }
     }
 }
@@ -110,11 +110,11 @@ impl Core {
 /// Returns true when the host of `peer` refuses connections to the peer's port.
 async fn process_ended(core: &Core, peer: ControllerId) -> bool {
     let Some(address) = core.members().remove(&peer.0) else { return false };
-    for _ in 0..ATTEMPTS {
+    for pause in AFTER_PROBES.map(Duration::from_millis) {
         match timeout(PROBE, api::resolver::connect(&address)).await {
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => return true,
             // The process has not ended yet, or will not end.
-            Ok(Ok(_)) => sleep(BETWEEN_ATTEMPTS).await,
+            Ok(Ok(_)) => sleep(pause).await,
             Ok(Err(_)) | Err(_) => return false,
         }
     }

@@ -33,7 +33,7 @@ impl StoreBuilder<TypeConfig, LogAdapter, Machine, tempfile::TempDir> for Builde
         // entry.
         let (ahead, _) = StateStore::open(&directory.path().join("ahead"), on_failure).unwrap();
         let applied = Some(Position { term: 1, leader: 1, index: 1_000_000 });
-        ahead.write(&Batch { applied, ..Batch::default() }).unwrap();
+        ahead.write(Batch { applied, ..Batch::default() }).unwrap();
         Ok((directory, LogAdapter::new(log, ahead), machine))
     }
 }

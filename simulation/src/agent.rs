@@ -40,6 +40,8 @@ pub struct Agent {
     stream: Option<u64>,
     /// The assignment to which the stream's next incremental update applies.
     assigned: Option<Assignment>,
+    received: model::Received,
+    has_delta: bool,
     welcomed: bool,
     dialled_at: u64,
     next_dial: u64,
@@ -75,6 +77,8 @@ impl Agent {
             next_beat: 0,
             stream: None,
             assigned: None,
+            received: Default::default(),
+            has_delta: false,
             welcomed: false,
             dialled_at: 0,
             next_dial: 0,
@@ -181,7 +185,12 @@ impl Agent {
                 let controller = self.next_controller;
                 self.next_controller = (controller + 1) % CONTROLLERS;
                 let stream = around.wires.open_stream(self.id, controller);
-                around.wires.say_up(now, &mut around.dice, stream, Up::Hello(host.capacity));
+                around.wires.say_up(
+                    now,
+                    &mut around.dice,
+                    stream,
+                    Up::Hello(host.capacity, Box::new((self.received.clone(), self.assigned.clone()))),
+                );
                 (self.stream, self.welcomed, self.dialled_at) = (Some(stream), false, now);
             }
             return;
@@ -199,15 +208,18 @@ impl Agent {
                     }
                     self.welcomed = true;
                     self.permit_tracker.welcomed(incarnation, since);
+                    if !(1..=self.incarnation).contains(&since) {
+                        self.ledger.begin_session();
+                    }
                     self.incarnation = incarnation;
                     self.next_beat = 0;
                     self.reports.reopen();
                     self.strays.1 = !self.strays.0.is_empty();
-                    self.ledger.begin_session();
                     self.next_scan = 0;
                 }
                 Down::Delta(delta) => {
-                    let whole = delta.onto(self.assigned.as_ref());
+                    let builds_on = self.received.note(&delta, !std::mem::replace(&mut self.has_delta, true));
+                    let whole = delta.onto(self.assigned.as_ref().filter(|_| builds_on));
                     self.assigned = Some(whole.clone());
                     self.obey(around, host, whole);
                 }
@@ -222,7 +234,7 @@ impl Agent {
 
     fn end_session(&mut self, around: &mut Surroundings) {
         self.hang_up(around);
-        (self.stream, self.assigned) = (None, None);
+        (self.stream, self.has_delta) = (None, false);
         self.next_dial = around.now + around.dice.between(50, 1500) * MILLI;
     }
 

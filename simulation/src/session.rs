@@ -27,6 +27,8 @@ pub struct Session {
     told_at: u64,
     /// The full assignment that the agent has built from all updates sent.
     whole: Option<Assignment>,
+    /// What the host had at its hello, until the first delta.
+    had: Option<Box<(model::Received, Option<Assignment>)>>,
     /// The proposal in flight for the agent, and the number of the frame that caused it.
     flight: Option<(Flight, Option<u64>)>,
     inbox: VecDeque<Up>,
@@ -50,6 +52,7 @@ impl Controller {
                 asked: false,
                 told_at: 0,
                 whole: None,
+                had: None,
                 flight: None,
                 inbox: VecDeque::new(),
             });
@@ -89,11 +92,12 @@ impl Controller {
         let Some(message) = session.inbox.pop_front() else { return true };
         let node = session.node;
         let (command, number) = match (message, session.incarnation) {
-            (Up::Hello(_), _) if self.leads.is_none() || !self.knows(node) => {
+            (Up::Hello(..), _) if self.leads.is_none() || !self.knows(node) => {
                 around.wires.say_down(around.now, &mut around.dice, stream, Down::Refused);
                 return false;
             }
-            (Up::Hello(capacity), _) => {
+            (Up::Hello(capacity, had), _) => {
+                session.had = Some(had);
                 self.with_telemetry(around.now, |telemetry| telemetry.greet(node));
                 (attach(node, capacity), None)
             }
@@ -164,10 +168,20 @@ impl Controller {
             return true;
         }
         session.told_at = self.applied;
-        let Some(delta) = self.state.assignment_delta(session.node, &mut session.known) else { return false };
-        let whole = delta.clone().onto(session.whole.as_ref());
-        let assigned = self.state.assignment(session.node);
-        if assigned.map(|it| Assignment { leaving: whole.leaving.clone(), ..it }).as_ref() != Some(&whole) {
+        let (received, had) = session.had.take().map(|it| *it).unzip();
+        let at_once = received.and_then(|it| self.state.resume(session.node, it, &mut session.known));
+        session.asked |= at_once.is_some();
+        let is_compared = at_once.is_none();
+        let Some(delta) = at_once.or_else(|| self.state.assignment_delta(session.node, &mut session.known)) else {
+            return false;
+        };
+        let had = had.flatten().filter(|_| delta.is_resumed);
+        let whole = delta.clone().onto(session.whole.as_ref().or(had.as_ref()));
+        let assigned =
+            self.state.assignment(session.node).map(|it| Assignment { leaving: whole.leaving.clone(), ..it });
+        let orders =
+            |all: &Assignment| all.vms.iter().map(|it| (it.vm, it.epoch, it.attempt, it.power)).collect::<Vec<_>>();
+        if !assigned.is_some_and(|it| if is_compared { it == whole } else { orders(&it) == orders(&whole) }) {
             around.broken(format!("the deltas of {} do not make its assignment, but {whole}", session.node));
         }
         self.echo(around, &whole);

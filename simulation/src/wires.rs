@@ -58,7 +58,8 @@ pub enum Packet {
 }
 
 pub enum Up {
-    Hello(Capacity),
+    /// The assignment is there only to check the deltas.
+    Hello(Capacity, Box<(model::Received, Option<Assignment>)>),
     Reports(u64, Vec<Report>),
     Strays(BTreeMap<VmId, u64>),
     Stock(Vec<(VmId, Held)>, VolumeStock),

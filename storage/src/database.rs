@@ -2,12 +2,16 @@
 
 use std::path::Path;
 
-use rocksdb::{BlockBasedOptions, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, Options};
+use rocksdb::{BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, Options};
 
 use crate::{failure::StorageError, wal};
 
-/// Memtable of the log. Entries are small and short-lived; a flushed memtable holds a few hundred thousand of them.
-const LOG_MEMTABLE_BYTES: usize = 64 << 20;
+/// Memtable of the log. It holds about the entries between two snapshots; a larger one would hold purged entries.
+const LOG_MEMTABLE_BYTES: usize = 4 << 20;
+/// Full memtables of a family that may wait for a slow disk, before writes do.
+const UNFLUSHED_BYTES: usize = 64 << 20;
+/// Blocks that a database keeps. Reads are rare, and the kernel keeps the files too.
+const CACHE_BYTES: usize = 2 << 20;
 /// Limits the write-ahead log that a start replays to about a second's work. Above this size, RocksDB flushes the memtables that
 /// keep the oldest file alive.
 const LOG_WAL_BYTES: u64 = 128 << 20;
@@ -75,11 +79,14 @@ fn open(
     if path.exists() {
         wal::repair(path)?;
     }
+    let cache = Cache::new_lru_cache(CACHE_BYTES);
     let families = families.map(|name| {
         let mut blocks = BlockBasedOptions::default();
         blocks.set_format_version(5);
+        blocks.set_block_cache(&cache);
         let mut family = Options::default();
         family.set_write_buffer_size(memtable_bytes);
+        family.set_max_write_buffer_number((UNFLUSHED_BYTES / memtable_bytes) as i32);
         family.set_level_zero_file_num_compaction_trigger(files_to_compact);
         // RocksDB's own distances from that number.
         family.set_level_zero_slowdown_writes_trigger(files_to_compact + 16);

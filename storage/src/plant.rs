@@ -92,7 +92,7 @@ pub fn plant(
         return Err(StorageError::damaged(format!("{} (it is not empty)", data.display())));
     }
     let voters = Voters { sets: vec![[start.leader].into()], addresses: [(start.leader, address.to_owned())].into() };
-    tables.write(&Batch {
+    tables.write(Batch {
         rows: state.rows().chain(archive).collect(),
         applied: Some(start),
         membership: Some(Membership { at: Some(start), voters }),

@@ -1,6 +1,6 @@
 //! The state tables on disk: the rows of the model's `State`, their log position, and the membership.
 //!
-//! Each applied batch is one atomic write without a sync. The tables on disk may therefore be at an earlier applied position. The
+//! Applied batches are gathered, and written atomically without a sync. The tables on disk may therefore be at an earlier applied position. The
 //! log is replayed from there, and never purged beyond it: a purge requires a [`Flushed`].
 //!
 //! `DATA/CURRENT` names the directory in use. A received snapshot becomes a new directory beside it. `DATA/CURRENT` switches to
@@ -20,9 +20,7 @@ use model::{
     history::Undo,
     table::{LoadError, RowChange, row_hash},
 };
-use rocksdb::{
-    ColumnFamily, DB, Direction, FlushOptions, IteratorMode, WriteBatch, WriteOptions, checkpoint::Checkpoint,
-};
+use rocksdb::{ColumnFamily, DB, Direction, FlushOptions, IteratorMode, checkpoint::Checkpoint};
 
 use crate::{
     database::{self, STATE_META, STATE_ROWS},
@@ -33,8 +31,10 @@ use crate::{
 };
 
 mod history;
+mod pending;
 
 pub use history::Frozen;
+use pending::Pending;
 
 pub(crate) const APPLIED: &[u8] = b"applied";
 pub(crate) const MEMBERSHIP: &[u8] = b"membership";
@@ -96,6 +96,7 @@ pub(crate) struct Tables {
     db: DB,
     path: PathBuf,
     number: u64,
+    pending: Mutex<Pending>,
     /// Declared after `db`, because it must be dropped after the database is closed.
     replaced: RemoveWhenReplaced,
 }
@@ -156,9 +157,10 @@ impl StateStore {
     ///
     /// # Errors
     /// When the disk fails, after the failure handler was called.
-    pub fn write(&self, batch: &Batch) -> Result<(), StorageError> {
+    pub fn write(&self, batch: Batch) -> Result<(), StorageError> {
+        let next = next_index(batch.applied);
         self.guard(self.tables().write(batch))?;
-        self.inner.written_next.fetch_max(next_index(batch.applied), Ordering::SeqCst);
+        self.inner.written_next.fetch_max(next, Ordering::SeqCst);
         Ok(())
     }
 
@@ -183,7 +185,7 @@ impl StateStore {
     pub fn flush(&self) -> Result<(), StorageError> {
         let _one_at_a_time = self.inner.flushing.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let written = self.inner.written_next.load(Ordering::SeqCst);
-        self.guard(self.tables().flush())?;
+        self.guard(self.settled()?.flush())?;
         self.inner.flushed_next.fetch_max(written, Ordering::SeqCst);
         Ok(())
     }
@@ -194,7 +196,7 @@ impl StateStore {
     /// # Errors
     /// When the disk fails, after the failure handler was called.
     pub fn checkpoint(&self, path: &Path) -> Result<Marks, StorageError> {
-        let marks = self.guard(self.tables().checkpoint(path))?;
+        let marks = self.guard(self.settled()?.checkpoint(path))?;
         // The checkpoint has flushed the tables, and its marks are read from disk, so a purge need not flush again.
         self.inner.flushed_next.fetch_max(next_index(marks.applied), Ordering::SeqCst);
         Ok(marks)
@@ -232,7 +234,7 @@ impl StateStore {
     /// # Errors
     /// When the disk fails, after the failure handler was called.
     pub fn archived(&self, key: archive::Key) -> Result<Option<Vec<u8>>, StorageError> {
-        let (tables, key) = (self.tables(), [&[archive::TABLE][..], &format::encode(&key)].concat());
+        let (tables, key) = (self.settled()?, [&[archive::TABLE][..], &format::encode(&key)].concat());
         self.guard(tables.db.get_cf(tables.rows_family(), key).map_err(StorageError::database(&tables.path)))
     }
 
@@ -241,7 +243,13 @@ impl StateStore {
     /// # Errors
     /// When the disk fails, after the failure handler was called.
     pub fn archive(&self) -> Result<Vec<RowChange>, StorageError> {
-        self.guard(self.tables().archive())
+        self.guard(self.settled()?.archive())
+    }
+
+    /// Returns the tables with all that was written, for reading.
+    fn settled(&self) -> Result<Arc<Tables>, StorageError> {
+        let tables = self.tables();
+        self.guard(tables.settle()).map(|()| tables)
     }
 
     fn tables(&self) -> Arc<Tables> {
@@ -275,7 +283,7 @@ impl Tables {
 
     fn new(db: DB, path: PathBuf, number: u64) -> Self {
         let replaced = RemoveWhenReplaced { path: path.clone(), replaced: AtomicBool::new(false) };
-        Self { db, path, number, replaced }
+        Self { db, path, number, pending: Mutex::default(), replaced }
     }
 
     pub(crate) fn load(&self) -> Result<Loaded, StorageError> {
@@ -345,34 +353,6 @@ impl Tables {
             membership: self.meta(MEMBERSHIP)?.unwrap_or_default(),
             hash: self.meta(HASH)?.unwrap_or_default(),
         })
-    }
-
-    fn write(&self, batch: &Batch) -> Result<(), StorageError> {
-        let (rows, meta) = (self.rows_family(), self.meta_family());
-        let mut out = WriteBatch::default();
-        let mut key = Vec::new();
-        for change in &batch.rows {
-            key.clear();
-            key.push(change.table);
-            key.extend_from_slice(&change.key);
-            match &change.row {
-                Some(row) => out.put_cf(rows, &key, row),
-                None => out.delete_cf(rows, &key),
-            }
-        }
-        for undo in &batch.history {
-            out.put_cf(meta, history::key(undo.index), format::encode(undo));
-        }
-        if let Some(applied) = &batch.applied {
-            out.put_cf(meta, APPLIED, format::encode(applied));
-        }
-        if let Some(membership) = &batch.membership {
-            out.put_cf(meta, MEMBERSHIP, format::encode(membership));
-        }
-        out.put_cf(meta, HASH, format::encode(&batch.hash));
-        let mut options = WriteOptions::default();
-        options.disable_wal(true);
-        self.db.write_opt(out, &options).map_err(StorageError::database(&self.path))
     }
 
     fn flush(&self) -> Result<(), StorageError> {

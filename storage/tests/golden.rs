@@ -88,7 +88,7 @@ fn write(data: &Path) {
         let rows = state.drain_changes().into_iter().filter(|change| change.row.is_some()).collect();
         let membership = Some(Membership { at: Some(at(0)), voters });
         tables
-            .write(&Batch { rows, applied: Some(at(half)), membership, hash: state.hash(), history: Vec::new() })
+            .write(Batch { rows, applied: Some(at(half)), membership, hash: state.hash(), history: Vec::new() })
             .unwrap();
         tables.flush().unwrap();
         SnapshotStore::open(&data.join("snapshots")).unwrap().build(&tables).unwrap();

@@ -224,7 +224,12 @@ impl Cluster {
 
     /// Mean resident memory of the running controllers, in bytes.
     pub fn resident_bytes(&self) -> u64 {
-        let sizes: Vec<u64> = self.controllers.iter().filter_map(|m| m.process.as_ref()?.resident_bytes()).collect();
+        self.memory_bytes("VmRSS")
+    }
+
+    /// Returns the controllers' mean of a size from `/proc/PID/status`.
+    pub fn memory_bytes(&self, name: &str) -> u64 {
+        let sizes: Vec<u64> = self.controllers.iter().filter_map(|m| m.process.as_ref()?.memory_bytes(name)).collect();
         sizes.iter().sum::<u64>() / sizes.len().max(1) as u64
     }
 

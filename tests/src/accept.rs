@@ -24,6 +24,7 @@ pub mod hosts;
 pub mod networks;
 pub mod offsite;
 pub mod placement;
+pub mod sizes;
 pub mod trust;
 pub mod unattended;
 pub mod volumes;
@@ -57,6 +58,8 @@ pub enum Part {
     Unattended,
     /// The loss of a site, and the speed of the off-site store
     Offsite,
+    /// What grows with bytes and time: stores, copies, overlays, and a controller's writes
+    Sizes,
 }
 
 impl Part {
@@ -86,6 +89,7 @@ impl Part {
             Self::Aws => aws::lines(),
             Self::Unattended => unattended::lines(),
             Self::Offsite => offsite::lines(),
+            Self::Sizes => sizes::lines(),
         }
     }
 }

@@ -75,6 +75,9 @@ pub struct Settings {
     /// Number of hosts in the large cloud; they start no guests
     #[arg(long, default_value_t = 100, value_parser = count)]
     pub hosts: usize,
+    /// Read no lists of the large cloud
+    #[arg(long)]
+    pub no_lists: bool,
     /// Number of clients that watch the large cloud at the same time
     #[arg(long, default_value_t = 1_000)]
     pub watchers: usize,
@@ -113,6 +116,9 @@ pub struct Results {
     pub memory: Vec<Memory>,
     /// Resident memory of a controller of an empty cloud, the mean over the members, in MiB.
     pub idle_mib: f64,
+    /// The part of that which is not the program's own pages: `RssAnon`.
+    pub idle_anonymous_mib: f64,
+    pub etcd_version: Option<String>,
     pub ratios: Vec<ratios::Ratio>,
     /// Measurements that are not possible here, with the reason.
     pub skipped: Vec<String>,
@@ -170,6 +176,7 @@ async fn measure(settings: &Settings, root: &std::path::Path) -> anyhow::Result<
     }
     let mib = |bytes: u64| bytes as f64 / 1_048_576.0;
     let idle_mib = mib(cluster.resident_bytes());
+    let idle_anonymous_mib = mib(cluster.memory_bytes("RssAnon"));
     let (began, term) = (Instant::now(), cluster.status(0).await.context("a controller does not answer")?.term);
     let (disk, cells) = measure_load(settings, root, &cluster, &peers).await?;
     let mut hot = Vec::new();
@@ -231,6 +238,8 @@ async fn measure(settings: &Settings, root: &std::path::Path) -> anyhow::Result<
         tenant: tenant.unwrap_or_default(),
         memory,
         idle_mib,
+        idle_anonymous_mib,
+        etcd_version: Etcd::version(),
         ratios: Vec::new(),
         skipped,
         failed,

@@ -50,7 +50,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
 
 /// The modules of three crates, lowest first. Each may import only those before it, so no two form a cycle.
 const CONTROLLER: &[&str] =
-    &["config threads core setup auth hosts leader listen service unattended metrics http console run"];
+    &["config memory threads core setup auth hosts leader listen service unattended metrics http console run"];
 const AWS: &[&str] = &[
     "clock shape kinds error params signature",
     "call ids action",

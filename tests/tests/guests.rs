@@ -171,6 +171,7 @@ fn debians_cloud_init_reads_the_seeds() {
             base_parts: Default::default(),
             seed_revision: 0,
             links_devices: false,
+            subclusters: true,
             hardware: Default::default(),
             disk_limit: Default::default(),
             volumes: Default::default(),

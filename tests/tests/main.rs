@@ -47,6 +47,7 @@ mod released_data;
 mod released_surface;
 mod requests;
 mod restores;
+mod sizes;
 mod standby_beats;
 mod stats;
 mod storage_libvirt;

@@ -269,7 +269,7 @@ async fn levels_are_told_and_a_version_that_is_too_old_does_not_start() {
     let (tables, loaded) = StateStore::open(cloud.cluster.data(victim), failure::abort()).unwrap();
     let row = Some(format::encode(&Later { epoch: 0, level: 99, more: "and what else it may have" }));
     let raised = RowChange { table: model::Quorum::TABLE, key: vec![0], row };
-    tables.write(&Batch { rows: vec![raised], hash: loaded.state.hash(), ..Batch::default() }).unwrap();
+    tables.write(Batch { rows: vec![raised], hash: loaded.state.hash(), ..Batch::default() }).unwrap();
     tables.flush().unwrap();
     drop(tables);
     cloud.cluster.restart(victim).unwrap();

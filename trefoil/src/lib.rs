@@ -35,6 +35,10 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     if arguments.iter().skip(1).eq(["agent", "read-backup"]) {
         return cli::read_backup();
     }
+    #[cfg(feature = "controller")]
+    if arguments.windows(2).any(|words| words == ["controller", "run"]) {
+        cli::defer_huge_pages();
+    }
     let parsed = help::grouped(command()).try_get_matches_from(&arguments).and_then(|found| {
         let mut cli = Cli::from_arg_matches(&found)?;
         cli.global.labels = cli::labels::given(&found);

@@ -31,8 +31,8 @@ use api::{
     tls::{self, Holder, TlsError},
 };
 use model::{
-    Actor, CloudCommand, Command, ControllerId, Held, HostCommand, Known, Node, NodeId, NodeState, Part, Phase, Reply,
-    State, Survey, VmId, VolumeStock,
+    Actor, CloudCommand, Command, ControllerId, Held, HostCommand, Known, Node, NodeId, NodeState, Part, Phase,
+    Received, Reply, State, Survey, VmId, VolumeStock,
     command::{Report, VmReport},
     format::{decode_known, encode},
     level, setting,
@@ -46,6 +46,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{identity, receipt};
 use crate::core::{Core, caller, wakeups::Wakeup};
+
+mod speak;
 
 pub(crate) struct Sessions {
     pub core: Arc<Core>,
@@ -95,6 +97,7 @@ impl NodeSession for Sessions {
             mtu,
             survey,
             caller,
+            received,
         }) = hello
         else {
             return Err(ApiError::invalid("the first frame is not a hello, but must be").into());
@@ -121,7 +124,7 @@ impl NodeSession for Sessions {
         let (down, frames) = mpsc::channel(FRAMES_AHEAD);
         let session = Session { core: self.core.clone(), node, holder, caller, incarnation, strays: Mutex::default() };
         tokio::spawn(async move {
-            let why = session.run(up, down).await;
+            let why = session.run(up, down, received).await;
             if session.may_be_away() {
                 tracing::info!(%node, incarnation, why, "the session with a node ended that may be away");
             } else {
@@ -158,10 +161,10 @@ struct Session {
 
 impl Session {
     /// Runs until either direction ends; returns the reason.
-    async fn run(&self, up: Streaming<Frame>, down: Down) -> String {
+    async fn run(&self, up: Streaming<Frame>, down: Down, received: Received) -> String {
         tokio::select! {
             why = self.listen(up, down.clone()) => why,
-            why = self.speak(down.clone()) => why,
+            why = self.speak(down.clone(), received) => why,
             () = down.closed() => "the agent hung up".into(),
         }
     }
@@ -315,110 +318,6 @@ impl Session {
 
     fn may_be_away(&self) -> bool {
         self.core.replica.read(|state| state.nodes().get(&self.node).is_some_and(Node::may_be_away))
-    }
-
-    async fn speak(&self, down: Down) -> String {
-        let wakeup = Wakeup::register(&self.core, self.node, self.incarnation);
-        let mut leadership = self.core.replica.watch_leadership();
-        let mut told = self.known_parts();
-        let Some(beat_key) = self.core.authorities.beat_keys(self.node).first().map(|key| key.0) else {
-            return "the authority's key is not usable".into();
-        };
-        let (incarnation, take_stock) = (self.incarnation, self.core.replica.read(|state| state.awaits(self.node)));
-        let since = self.core.replica.read(|state| state.unbroken_since(self.node, incarnation));
-        let welcome = ToAgent::Welcome { incarnation, roster: self.roster(), beat_key, take_stock, since };
-        if !tell(&down, &welcome).await {
-            return "the agent hung up".into();
-        }
-        // `changed` below reports later changes only, so check the current leadership here.
-        if !leadership.borrow_and_update().leading {
-            return "this controller no longer leads".into();
-        }
-        let (mut sent, mut known, mut asked_to_renew) = (None, Known::sharing(self.core.network_cache()), false);
-        let mut told_level = 1;
-        let mut receipt_at = None;
-        let mut next_receipt = || {
-            let receipt =
-                (self.caller.nonce != 0).then(|| receipt::issue(&self.core, self.node, incarnation, receipt_at))??;
-            receipt_at = Some(receipt.at);
-            Some(ToAgent::Receipt(receipt))
-        };
-        loop {
-            let level = self.level();
-            if mem::replace(&mut told_level, level) < level && !tell(&down, &ToAgent::Level(level)).await {
-                return "the agent hung up".into();
-            }
-            // Wait for room in the channel before taking a turn, so that a slow reader does not hold up others.
-            let Ok(room) = down.reserve_many(2).await else { return "the agent hung up".into() };
-            let turn = self.core.turns.acquire().await;
-            // Thousands of sessions may wait for their turn, and their hosts must look for the next leader at once.
-            if !leadership.borrow().leading {
-                return "this controller no longer leads".into();
-            }
-            if let Some(strays) = mem::take(&mut *self.strays.lock().unwrap_or_else(PoisonError::into_inner)) {
-                known.set_strays(strays);
-            }
-            let current = self.core.replica.read(|state| {
-                let node = state.nodes().get(&self.node)?;
-                let current = if node.state == NodeState::Lost { 0 } else { node.incarnation };
-                // After a rebuild, waits for the host's report first, because its guests may be newer than this state.
-                if state.awaits(self.node) {
-                    return Some((current, None));
-                }
-                let risen = sent.replace(node.generation).is_none_or(|sent| sent < node.generation);
-                let delta = state.assignment_delta(self.node, &mut known).filter(|delta| risen || !delta.is_empty());
-                Some((current, delta.map(|delta| ToAgent::Delta(Box::new(delta)))))
-            });
-            match current {
-                None => return "the node was removed from the cloud".into(),
-                Some((0, _)) => return "the node was declared lost".into(),
-                Some((incarnation, _)) if incarnation != self.incarnation => return "a newer session took over".into(),
-                Some((_, Some(told))) => {
-                    room.zip(next_receipt().into_iter().chain([told])).for_each(|(room, it)| room.send(frame(&it)))
-                }
-                Some((_, None)) => drop(room),
-            }
-            drop(turn);
-            let now = self.known_parts();
-            if now != told {
-                told = now;
-                if !tell(&down, &ToAgent::Roster(self.roster())).await {
-                    return "the agent hung up".into();
-                }
-            }
-            loop {
-                if !asked_to_renew && self.must_renew() {
-                    asked_to_renew = true;
-                    if !tell(&down, &ToAgent::Renew).await {
-                        return "the agent hung up".into();
-                    }
-                }
-                tokio::select! {
-                    () = wakeup.wait() => break,
-                    changed = leadership.changed() => match changed.is_err() || !leadership.borrow().leading {
-                        true => return "this controller no longer leads".into(),
-                        false => break,
-                    },
-                    () = sleep(KEY_GLANCE.min(receipt::period(&self.core))) => {
-                        if let Some(receipt) = next_receipt() && !tell(&down, &receipt).await {
-                            return "the agent hung up".into();
-                        }
-                    }
-                }
-            }
-        }
-    }
-
-    /// Returns the inputs of the roster, so that a change is detected without building it: the members, the last node id and the
-    /// number of nodes.
-    fn known_parts(&self) -> (BTreeMap<ControllerId, String>, u64, usize) {
-        let (last, nodes) = self.core.replica.read(|state| (state.cluster().last_node, state.nodes().len()));
-        (self.core.replica.members(), last, nodes)
-    }
-
-    fn roster(&self) -> Roster {
-        let gone = self.core.replica.read(State::gone_nodes);
-        Roster { controllers: self.core.replica.members().into_values().collect(), gone }
     }
 }
 

@@ -63,6 +63,7 @@ async fn join(operator: &Client, name: &str) -> (NodeId, Credentials) {
 /// Opens a session and leaves it again. Returns the host's incarnation and its key for heartbeats.
 async fn greet(address: SocketAddr, host: &Credentials) -> (u64, BeatKey) {
     let hello = FromAgent::Hello {
+        received: Default::default(),
         version: env!("CARGO_PKG_VERSION").into(),
         address: HOST.into(),
         underlay: HOST.parse::<SocketAddr>().unwrap().ip(),

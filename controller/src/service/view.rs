@@ -16,7 +16,7 @@ pub(crate) use balancer::balancer;
 pub(crate) use details::deleted_vm;
 pub(crate) use node::{node, node_with_offer};
 pub(crate) use pool::{pool, pool_access, usable_nodes};
-pub(crate) use vm::{schedule, vm, vm_progress, vm_with_access};
+pub(crate) use vm::{brief_vm, schedule, vm, vm_progress, vm_with_access};
 pub(crate) use volume::{volume, volume_left, volume_snapshot};
 
 mod balancer;

@@ -49,6 +49,18 @@ fn an_exported_increment_is_one_sound_file_with_all_its_disks() {
 }
 
 #[test]
+fn subclusters_on_zstd_read_as_qemu_reads_them() {
+    let bench = Bench::new();
+    bench.sh("seq 500000 >raw; truncate -s 600M raw; echo end >>raw; qemu-img convert -c -O qcow2 -o compression_type=zstd raw full
+              qemu-img create -q -f qcow2 -F qcow2 -b full -o extended_l2=on top
+              for write in '-P 1 2k 2k' '-P 2 62k 6k' '-z 100k 4k' '-z 256k 64k' '-P 3 260k 512' '-c -P 4 1M 64k' '-P 5 262140k 1M'; do
+                qemu-io -c \"write -q $write\" top
+              done");
+    export(&bench, &bench.chain(&["top", "full"], &[]), "", "flat");
+    bench.sh("qemu-img check flat; qemu-img compare flat top");
+}
+
+#[test]
 fn a_disk_without_data_is_exported_and_a_cut_one_is_refused() {
     let bench = Bench::new();
     bench.sh("qemu-img create -q -f qcow2 blank 8T; qemu-img create -q -f qcow2 cut 1G; qemu-io -c 'write 0 1M' cut; truncate -s 512k cut");

@@ -16,6 +16,8 @@ pub struct DesiredStorage {
     pub jobs: Vec<DesiredJob>,
     pub claims: Vec<DesiredClaim>,
     pub fences: Vec<DesiredFence>,
+    /// New overlays get subclusters. Their backups inherit those, which older hosts cannot read files from.
+    pub subclusters: bool,
 }
 
 impl DesiredStorage {
@@ -90,6 +92,8 @@ pub struct DesiredJob {
     /// The machine on this host that the volume is attached to. Its guest may be off, or not have the volume yet.
     pub vm: Option<VmId>,
     pub task: Task,
+    /// The exported file is compressed.
+    pub compress: bool,
 }
 
 impl DesiredJob {

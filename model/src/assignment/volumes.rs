@@ -34,6 +34,7 @@ impl State {
             jobs: jobs.filter_map(|id| self.desired_job(node, self.storage_jobs.get(id)?)).collect(),
             claims: self.volumes_by(self.index.storage.by_node.get(&node.id)).filter_map(claim).collect(),
             fences: self.fences_of(node.id).map(fence).collect(),
+            subclusters: self.knows(crate::level::SIZES),
         }
     }
 
@@ -82,7 +83,15 @@ impl State {
 
     fn desired_job(&self, node: &Node, job: &StorageJob) -> Option<DesiredJob> {
         let epoch = job.placement?.epoch;
-        let deletion = DesiredJob { id: job.id, epoch, pool: job.pool, file_epoch: 0, vm: None, task: Task::Delete };
+        let deletion = DesiredJob {
+            compress: false,
+            id: job.id,
+            epoch,
+            pool: job.pool,
+            file_epoch: 0,
+            vm: None,
+            task: Task::Delete,
+        };
         let volume = match job.id {
             JobId::File(_, file_epoch) => return Some(DesiredJob { file_epoch, ..deletion }),
             JobId::Base(_) if job.work == Work::Delete => return Some(deletion),
@@ -105,6 +114,7 @@ impl State {
         let is_here = |vm: &&Vm| vm.placement.is_some_and(|placement| placement.node == node.id);
         let vm = volume.vm().filter(|_| !matches!(job.work, Work::Create | Work::Fence(_)));
         Some(DesiredJob {
+            compress: job.work == Work::BackUp && self.compresses_backups(),
             file_epoch: if makes_file { epoch } else { volume.file.map_or(0, |file| file.epoch) },
             vm: vm.and_then(|id| self.vms.get(&id)).filter(is_here).map(|vm| vm.id),
             task,

@@ -108,11 +108,14 @@ pub enum InvoiceCommand {
     /// Set the issuer of invoices. The currency cannot change after the first invoice.
     SetSeller { seller: Seller },
     /// Turn a tenant's use before `until` (`None`: now) and its credits into an invoice.
-    Close { tenant: TenantId, until: Option<Timestamp> },
+    /// `apply` cannot read the archive, so a period that ends within the archived use needs `archived`.
+    Close { tenant: TenantId, until: Option<Timestamp>, archived: Option<crate::ArchivedSum> },
     /// Take an amount, in 10^-9 units, off a tenant's next invoice.
     Credit { tenant: TenantId, nano: u64, reason: String },
     /// Withdraw the newest credit of this amount that no invoice has yet.
     DeleteCredit { tenant: TenantId, nano: u64 },
+    /// Move a tenant's oldest bill lines that ended by `until` to the archive, as many as fit into one row.
+    Archive { tenant: TenantId, until: Timestamp },
 }
 
 /// Commands that change flavors.

@@ -1,5 +1,7 @@
 //! Invoices and credits. The lines of an invoice are in the archive (`crate::archive`).
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{Digest, InvoiceId, TenantId, Timestamp, bill::EXACT_PER_NANO};
@@ -38,6 +40,28 @@ pub struct Invoice {
     pub credits: Vec<Credit>,
     /// Digest of the archived lines.
     pub digest: Digest,
+    /// The parts of the tenant's [`ArchivedUse`] that have further lines.
+    pub archived: Option<Range<u32>>,
+}
+
+/// A tenant's bill lines that have left memory before an invoice took them. Its parts never change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchivedUse {
+    /// The parts that are not wholly invoiced.
+    pub parts: Range<u32>,
+    /// The end of the last line.
+    pub until: Timestamp,
+    /// The sum of what is not invoiced, in the unit of `BillLine::exact`.
+    pub exact: u128,
+}
+
+/// The archived use of an invoice's period, as a controller has added it up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchivedSum {
+    /// The beginning of the period and the parts that were read, which must still hold.
+    pub from: Timestamp,
+    pub parts: Range<u32>,
+    pub exact: u128,
 }
 
 impl Invoice {

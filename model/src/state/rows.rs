@@ -83,10 +83,9 @@ impl State {
     /// Iterates over the deleted tenants with use or credits that no invoice has.
     pub fn former_customers(&self) -> impl Iterator<Item = TenantId> {
         let has_lines = |id: TenantId| self.lines.range((id, 0)..=(id, u64::MAX)).next().is_some();
-        self.former_tenants
-            .iter()
-            .map(|(id, _)| *id)
-            .filter(move |id| has_lines(*id) || self.credits_of(*id).next().is_some())
+        self.former_tenants.iter().map(|(id, _)| *id).filter(move |id| {
+            has_lines(*id) || self.archived_use(*id).is_some() || self.credits_of(*id).next().is_some()
+        })
     }
     pub(crate) fn drop_credit(&mut self, tenant: TenantId, nano: u64) -> Option<Credit> {
         let (&key, _) = self.credits.range((tenant, 0)..=(tenant, u64::MAX)).rfind(|(_, row)| row.nano == nano)?;

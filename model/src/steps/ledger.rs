@@ -113,8 +113,8 @@ impl Ledger {
         self.busy.keys().any(|subject| matches!(subject, Subject::Network(_)))
     }
 
-    /// Repeats all reports in a new session, in case some were lost. Failures of VMs are not repeated: each report of one
-    /// counts as an attempt.
+    /// Repeats all reports, for a session before which the host may have been lost. Failures of VMs are not repeated: each report of
+    /// one counts as an attempt.
     pub fn begin_session(&mut self) {
         self.observed.last_reports.retain(|_, told| told.of_vm().is_some_and(|told| told.phase == Phase::Failed));
     }

@@ -60,6 +60,7 @@ pub fn of_level_3() -> Vec<Entry> {
         entry(901, Command::Image(ImageCommand::DropReplica { image: ImageId(1), node: NodeId(2) })),
         entry(902, Command::Node(NodeCommand::ReleaseAddresses { node: NodeId(2), generation: 9 })),
         entry(903, Command::Invoice(InvoiceCommand::DeleteCredit { tenant: TenantId(1), nano: 5 })),
+        entry(990, Command::Invoice(InvoiceCommand::Archive { tenant: TenantId(1), until: Timestamp(5) })),
         entry(
             904,
             Command::Volume(model::VolumeCommand::SetBackups {
@@ -163,7 +164,7 @@ fn people() -> Vec<Command> {
         Command::User(UserCommand::SignIn { by: Digest([9; 32]), token }),
         Command::User(UserCommand::DeleteToken { user: "root".into(), name: "ci".into() }),
         Command::Invoice(InvoiceCommand::SetSeller { seller }),
-        Command::Invoice(InvoiceCommand::Close { tenant, until: Some(Timestamp(1_700_000_020_000)) }),
+        Command::Invoice(InvoiceCommand::Close { tenant, until: Some(Timestamp(1_700_000_020_000)), archived: None }),
         Command::Invoice(InvoiceCommand::Credit { tenant, nano: 5, reason: "outage".into() }),
         Command::User(UserCommand::RenewToken { name: "first".into(), token }),
         Command::User(UserCommand::SignOn { identity: token, name: "cat".into(), role: Role::Auditor, token }),

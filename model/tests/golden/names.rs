@@ -126,6 +126,7 @@ pub fn name(command: &Command) -> &'static str {
         Command::User(U::ExportImage { .. }) => "user.export-image",
         Command::Invoice(InvoiceCommand::SetSeller { .. }) => "invoice.set-seller",
         Command::Invoice(InvoiceCommand::Close { .. }) => "invoice.close",
+        Command::Invoice(InvoiceCommand::Archive { .. }) => "invoice.archive",
         Command::Invoice(InvoiceCommand::Credit { .. }) => "invoice.credit",
         Command::Flavor(L::Create { .. }) => "flavor.create",
         Command::Flavor(L::Delete { .. }) => "flavor.delete",

@@ -10,7 +10,7 @@ fn seller(currency: &str) -> Command {
 }
 
 fn close(until: Option<u64>) -> Command {
-    Command::Invoice(InvoiceCommand::Close { tenant: ACME, until: until.map(Timestamp) })
+    Command::Invoice(InvoiceCommand::Close { tenant: ACME, until: until.map(Timestamp), archived: None })
 }
 
 fn charged(state: &State, now: Timestamp) -> u128 {
@@ -85,4 +85,57 @@ fn a_month_that_has_ended_is_closed_by_itself() {
         }
         assert_eq!(cloud.state.invoices_of(tenant).count(), 1, "after {days} days");
     }
+}
+
+#[test]
+fn a_year_without_a_seller_takes_no_more_memory_than_two_months_and_is_invoiced_whole() {
+    let [(mut planned, sizes), (unplanned, grown)] = [true, false].map(|is_planned| {
+        let (mut cloud, mut sizes) = (Cloud::new(), Vec::new());
+        for hour in 1..=365 * 24 {
+            cloud.index = hour * 3600;
+            cloud.report(1, cloud.epoch(), [Phase::Running, Phase::Suspended][hour as usize % 2]).unwrap();
+            if hour % 24 == 0 {
+                let (name, flavor, nics) = (format!("day-{hour}"), "tiny".to_owned(), vec![NetworkId(1).into()]);
+                cloud.done(Command::Vm(VmCommand::Create {
+                    groups: vec![],
+                    tenant: ACME,
+                    name,
+                    image: ImageId(1),
+                    flavor,
+                    nics,
+                    ssh_keys: vec![],
+                    user_data: String::new(),
+                    recovery: Recovery::Exclusive,
+                    disposable: true,
+                    priority: 0,
+                    password_hash: String::new(),
+                    anti_affinity_group: String::new(),
+                    count: None,
+                    extras: Default::default(),
+                }));
+                cloud.done(Command::Vm(VmCommand::Delete { vm: VmId(cloud.state.cluster().last_vm), force: false }));
+            }
+            if hour % 2000 == 1 {
+                cloud.done(Command::Cloud(CloudCommand::SetPrice { nano_per_hour: hour * 7919, from: Timestamp(0) }));
+            }
+            for command in plan::watch(&cloud.state, &Telemetry::default()) {
+                if is_planned && matches!(command, Command::Invoice(_)) {
+                    cloud.done(command);
+                }
+            }
+            if [59 * 24, 365 * 24].contains(&hour) {
+                sizes
+                    .push(cloud.state.rows().map(|it| it.key.len() + it.row.map_or(0, |row| row.len())).sum::<usize>());
+            }
+        }
+        (cloud, sizes)
+    });
+    println!("bytes after 2 and 12 months: {sizes:?}; without the archive: {grown:?}");
+    assert!(10 * sizes[1] <= 12 * sizes[0] && grown[1] > 5 * grown[0], "{sizes:?}, {grown:?}");
+    planned.done(seller("EUR"));
+    assert!(planned.apply(close(Some(31 * 86_400_000))).unwrap_err().to_string().contains("archived"));
+    planned.done(close(None));
+    let now = planned.state.now();
+    assert_eq!(charged(&planned.state, now), charged(&unplanned.state, now));
+    assert_eq!(planned.state.archived_use(ACME), None);
 }

@@ -71,7 +71,11 @@ fn an_invoiced_outage_is_credited_and_a_credit_can_be_withdrawn() {
     let seller = Seller { name: "Example".into(), currency: "EUR".into(), decimals: 2 };
     cloud.done(Command::Invoice(InvoiceCommand::SetSeller { seller }));
     cloud.index = HOUR + 199;
-    cloud.done(Command::Invoice(InvoiceCommand::Close { tenant: ACME, until: Some(Timestamp((HOUR + 100) * 1000)) }));
+    cloud.done(Command::Invoice(InvoiceCommand::Close {
+        tenant: ACME,
+        until: Some(Timestamp((HOUR + 100) * 1000)),
+        archived: None,
+    }));
     let invoice = cloud.state.invoices_of(ACME).next().cloned();
     report_outage(&mut cloud, NODE);
     let nano = cloud.vm().weight_milli * 1_000_000;

@@ -163,10 +163,11 @@ fn all_new(whole: Assignment) -> AssignmentDelta {
         rebuilding,
         storage,
     } = whole;
-    let vms = Pieces { gone: vec![], new: vms };
-    let networks = Pieces { gone: vec![], new: networks };
-    let images = Pieces { gone: vec![], new: images };
+    let vms = Pieces { new: vms, ..Pieces::default() };
+    let networks = Pieces { new: networks, ..Pieces::default() };
+    let images = Pieces { new: images, ..Pieces::default() };
     AssignmentDelta {
+        is_resumed: false,
         cluster,
         node,
         incarnation,

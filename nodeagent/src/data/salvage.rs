@@ -79,7 +79,7 @@ impl Salvage {
         if copies.values().filter(|copy| matches!(copy, Copy::UnderWay(_))).count() >= MOST_COPIES {
             return Err(ApiError::overloaded(format!("this host copies {MOST_COPIES} disks already")));
         }
-        let job = Arc::new(Job::new(LIMIT));
+        let job = Arc::new(Job::while_advancing(LIMIT));
         copies.insert(name.to_owned(), Copy::UnderWay(job.clone()));
         drop(copies);
         let (host, all, name) = (self.host.clone(), self.copies.clone(), name.to_owned());
@@ -113,7 +113,7 @@ impl Salvage {
 }
 
 fn copy(host: &Host, folder: &std::path::Path, job: &Job) -> Result<SaveReply, String> {
-    job.keep_reserve(&host.images, "its node")?;
+    job.keep_reserve(&host.images, host.node)?;
     let saved = host.hypervisor.save(folder, job).map_err(|error| error.to_string())?;
     let held = host.images.adopt(&saved.file).map_err(|error| error.to_string())?;
     Ok(SaveReply {

@@ -17,7 +17,7 @@ use crate::{
     host::Host,
     hypervisor::quarantine,
     hypervisor::{
-        GuestSpec, Hypervisor, HypervisorError, Parent, WakeAddress,
+        GuestSpec, Hypervisor, HypervisorError, Parent, WakeAddress, compression,
         devices::Media,
         job::Job,
         qcow2,
@@ -189,6 +189,9 @@ async fn back_up(
             copied.extend(desired.root_volume());
             volumes.back_up_whole(vm, &copied, &desired.disks, &host.pools.local, &job)?
         };
+        if backup.parent.is_none() && desired.backup.is_some_and(|it| it.compress) {
+            compression::compress(&backup.file, &backup.parts, &host.pools.local, &job)?;
+        }
         let held = host.images.adopt(&backup.file).map_err(|error| fault(FaultKind::Transient, error))?;
         if copied.is_empty()
             && let Err(failed) = volumes.backed_up(vm, held.digest)
@@ -238,6 +241,7 @@ async fn rehearse(
             password_hash: String::new(),
             seed_revision: 0,
             links_devices: false,
+            subclusters: false,
             hardware: Hardware { kind: desired.kind, ..Hardware::default() },
             disk_limit: Default::default(),
             volumes: vec![],
@@ -338,6 +342,7 @@ pub fn spec(host: &Host, assignment: &Assignment, vm: VmId) -> Result<GuestSpec,
         base_parts: desired.image.parts.clone(),
         seed_revision: desired.seed_revision,
         links_devices: !desired.metadata.long_id.is_empty(),
+        subclusters: assignment.storage.subclusters,
         hardware: desired.hardware.clone(),
         disk_limit: desired.disk_limit,
         volumes: desired.volumes.clone(),

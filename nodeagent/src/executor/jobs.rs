@@ -104,7 +104,9 @@ impl<'a> Run<'a> {
             _ => false,
         };
         if writes_here {
-            self.work.keep_reserve(&self.host.images, "its node").map_err(|why| fault(FaultKind::Transient, why))?;
+            self.work
+                .keep_reserve(&self.host.images, self.host.node)
+                .map_err(|why| fault(FaultKind::Transient, why))?;
         }
         let done = match &self.job.task {
             Task::Create { bytes, from } => self.create(*bytes, from),
@@ -215,6 +217,9 @@ impl<'a> Run<'a> {
                 (to, exported.virtual_bytes, consistency)
             }
         };
+        if self.job.compress {
+            crate::hypervisor::compression::compress(&file, &Default::default(), local, self.work)?;
+        }
         let held = self.host.images.adopt(&file).map_err(|error| fault(FaultKind::Transient, error))?;
         let (digest, size_bytes, parts) = (held.digest, held.size_bytes, Default::default());
         Ok(BackupMade { digest, size_bytes, virtual_bytes, age_millis: 0, consistency, parent: None, parts })

@@ -9,6 +9,7 @@
 use std::{
     fs::{self, File},
     io::{self, BufReader, Read, Seek, SeekFrom},
+    ops::Range,
     os::unix::fs::OpenOptionsExt,
     path::Path,
 };
@@ -18,13 +19,16 @@ use zip::{ZipArchive, ZipWriter, write::SimpleFileOptions};
 use super::{
     Result,
     guest_dir::{failed, names},
+    job::Job,
 };
 
 pub const VARIABLES: &str = "variables.fd";
 const CHUNK_BYTES: usize = 1 << 20;
+/// Bytes between two looks at the job, which ends at the host's reserve.
+const STEP_BYTES: u64 = 16 << 20;
 
 /// Moves the files of a folder to the end of a backup. An empty folder leaves the backup as it is.
-pub fn append(backup: &Path, folder: &Path) -> Result<()> {
+pub fn append(backup: &Path, folder: &Path, job: &Job) -> Result<()> {
     let names = names(folder)?;
     let append = || {
         let mut file = File::options().write(true).open(backup)?;
@@ -33,12 +37,30 @@ pub fn append(backup: &Path, folder: &Path) -> Result<()> {
         let mut archive = ZipWriter::new(file);
         for name in &names {
             archive.start_file(name, SimpleFileOptions::default().large_file(true).unix_permissions(0o600))?;
-            io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, File::open(folder.join(name))?), &mut archive)?;
+            let mut part = BufReader::with_capacity(CHUNK_BYTES, File::open(folder.join(name))?);
+            while io::copy(&mut part.by_ref().take(STEP_BYTES), &mut archive)? > 0 {
+                job.must_end().map_or(Ok(()), |why| Err(io::Error::other(why.to_owned())))?;
+            }
             fs::remove_file(folder.join(name))?;
         }
         io::Result::Ok(archive.finish().map(drop)?)
     };
     if names.is_empty() { Ok(()) } else { append().map_err(|e| failed("write", backup, e)) }
+}
+
+/// Lists the parts of a backup, each with its place in the file.
+pub fn parts(backup: &Path) -> Result<Vec<(String, Range<u64>)>> {
+    let list = || -> io::Result<_> {
+        let mut archive = ZipArchive::new(File::open(backup)?)?;
+        let mut parts = Vec::new();
+        for number in 0..archive.len() {
+            let part = archive.by_index(number)?;
+            let start = part.data_start().ok_or(io::ErrorKind::InvalidData)?;
+            parts.push((part.name()?.into_owned(), start..start + part.size()));
+        }
+        Ok(parts)
+    };
+    list().map_err(|e| failed("read", backup, e))
 }
 
 /// Copies one part of a backup into a file.

@@ -183,6 +183,7 @@ mod tests {
             base_parts: Default::default(),
             seed_revision: 0,
             links_devices: false,
+            subclusters: false,
             hardware: model::Hardware { kind: model::HardwareKind::Windows, peripherals: true, ..Default::default() },
             disk_limit: Default::default(),
             volumes: vec![],

@@ -193,6 +193,7 @@ mod tests {
             base_parts: Default::default(),
             seed_revision: 0,
             links_devices: false,
+            subclusters: false,
             hardware: Default::default(),
             disk_limit: Default::default(),
             volumes: vec![],

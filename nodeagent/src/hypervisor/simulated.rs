@@ -188,7 +188,7 @@ impl Simulated {
 
     /// Takes as long as configured, and notes the progress. Ends early when the job must end.
     fn work(&self, job: &Job, bytes: u64, millis: u64) -> Result<()> {
-        const PARTS: u64 = 10;
+        const PARTS: u64 = 50;
         for part in 0..=PARTS {
             job.note(bytes / PARTS * part, bytes);
             if let Some(why) = job.must_end() {

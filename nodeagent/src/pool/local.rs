@@ -117,6 +117,20 @@ impl Local {
         copy().inspect_err(|_| drop(remove(to)))
     }
 
+    /// Returns false if this pool's files are simulated.
+    pub fn can_compress(&self) -> bool {
+        !self.is_simulated
+    }
+
+    /// Writes the standalone qcow2 image at `bytes` of a file to the new file `to`, with compressed clusters.
+    ///
+    /// # Errors
+    /// When `qemu-img` fails, or the job must end.
+    pub fn compress(&self, file: &Path, bytes: std::ops::Range<u64>, to: &Path, job: &Job) -> Result<()> {
+        make_empty(to)?;
+        qemu_img::compress(file, bytes, to, self.workplace()?.user()?, job)
+    }
+
     fn file(&self, name: &str) -> PathBuf {
         self.dir.join(format!("{name}{EXTENSION}"))
     }

@@ -238,7 +238,7 @@ fn the_log_is_purged_only_as_far_as_the_tables_are_on_disk() {
     let log = Log::open(&directory.path().join("raft-log"), returning()).unwrap();
     append(&log, 0..10);
     let (tables, _) = StateStore::open(directory.path(), returning()).unwrap();
-    tables.write(&Batch { applied: Some(at(6)), ..Batch::default() }).unwrap();
+    tables.write(Batch { applied: Some(at(6)), ..Batch::default() }).unwrap();
     assert!(matches!(tables.flush_to(7), Err(StorageError::PurgeTooFar { wanted: 7, flushed: 6 })));
     let flushed = tables.flush_to(6).unwrap();
     assert!(matches!(log.purge(at(7), flushed), Err(StorageError::PurgeTooFar { .. })));

@@ -16,7 +16,7 @@ fn built(data: &Path, indexes: &[u64]) -> (StateStore, SnapshotStore, Snapshot) 
         let applied = Position { term: 1, leader: 1, index: *index };
         let rows = state.drain_changes();
         tables
-            .write(&Batch { rows, applied: Some(applied), membership: None, hash: state.hash(), history: Vec::new() })
+            .write(Batch { rows, applied: Some(applied), membership: None, hash: state.hash(), history: Vec::new() })
             .unwrap();
         last = Some(store.build(&tables).unwrap());
     }
@@ -68,7 +68,7 @@ fn one_that_is_being_read_outlives_its_successor() {
     let data = tempfile::tempdir().unwrap();
     let (tables, store, old) = built(data.path(), &[3]);
     let applied = Some(Position { term: 1, leader: 1, index: 4 });
-    tables.write(&Batch { applied, hash: old.manifest().hash, ..Batch::default() }).unwrap();
+    tables.write(Batch { applied, hash: old.manifest().hash, ..Batch::default() }).unwrap();
     let new = store.build(&tables).unwrap();
     assert!(!bytes_of(&old).is_empty());
     drop(old);

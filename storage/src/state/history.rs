@@ -26,7 +26,8 @@ pub struct Frozen<'a> {
 impl StateStore {
     /// Calls `read` with a consistent view of the rows and their history, without delaying writes.
     pub fn frozen<T>(&self, read: impl FnOnce(&Frozen) -> T) -> T {
-        let tables = self.tables();
+        // A failure has ended the process, and the tables are consistent without it.
+        let tables = self.settled().unwrap_or_else(|_| self.tables());
         read(&Frozen { tables: &tables, view: tables.db.snapshot() })
     }
 

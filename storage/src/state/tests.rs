@@ -37,7 +37,7 @@ fn apply(state: &mut State, store: &StateStore, indexes: std::ops::RangeInclusiv
     }
     let rows = state.drain_changes();
     let batch = Batch { rows, applied: Some(at(last)), membership: None, hash: state.hash(), history: Vec::new() };
-    store.write(&batch).unwrap();
+    store.write(batch).unwrap();
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn a_restart_loads_what_was_written() {
         };
         let batch =
             Batch { membership: Some(membership), applied: Some(at(21)), hash: state.hash(), ..Batch::default() };
-        store.write(&batch).unwrap();
+        store.write(batch).unwrap();
         store.flush().unwrap();
         state.hash()
     };
@@ -85,7 +85,7 @@ fn rows_that_are_not_of_their_hash_are_refused() {
         let (store, loaded) = StateStore::open(data.path(), returning()).unwrap();
         let mut state = loaded.state;
         apply(&mut state, &store, 1..=5);
-        store.write(&Batch { applied: Some(at(6)), hash: [9; 16], ..Batch::default() }).unwrap();
+        store.write(Batch { applied: Some(at(6)), hash: [9; 16], ..Batch::default() }).unwrap();
     }
     let opened = StateStore::open(data.path(), returning()).map(|_| ());
     assert!(matches!(opened, Err(StorageError::Rows(_))), "{opened:?}");
@@ -98,7 +98,7 @@ fn a_row_that_does_not_load_is_of_a_later_version_only_if_its_hash_holds() {
         let data = tempfile::tempdir().unwrap();
         let rows = vec![RowChange { table, key: key.clone(), row: Some(row.clone()) }];
         let batch = Batch { rows, applied: Some(at(1)), hash: hash.to_le_bytes(), ..Batch::default() };
-        StateStore::open(data.path(), returning()).unwrap().0.write(&batch).unwrap();
+        StateStore::open(data.path(), returning()).unwrap().0.write(batch).unwrap();
         StateStore::open(data.path(), returning()).map(|_| ()).unwrap_err()
     };
     let hash = row_hash(table, &key, &row);
@@ -190,7 +190,7 @@ fn earlier_states_come_back_until_their_history_is_trimmed() {
             )
             .unwrap();
     }
-    store.write(&Batch { rows: state.drain_changes(), history: state.take_history(), ..Batch::default() }).unwrap();
+    store.write(Batch { rows: state.drain_changes(), history: state.take_history(), ..Batch::default() }).unwrap();
     let value = |second| {
         let found = store.frozen(|frozen| frozen.state_at(model::history::At::Second(second))).unwrap();
         found.map_or(0, |(state, _)| state.setting(name))

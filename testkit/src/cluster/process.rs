@@ -132,8 +132,13 @@ impl Process {
 
     /// Resident memory in bytes.
     pub fn resident_bytes(&self) -> Option<u64> {
+        self.memory_bytes("VmRSS")
+    }
+
+    /// Returns a size from `/proc/PID/status`.
+    pub fn memory_bytes(&self, name: &str) -> Option<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).ok()?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+        let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
         Some(line.trim().trim_end_matches("kB").trim().parse::<u64>().ok()? * 1024)
     }
 

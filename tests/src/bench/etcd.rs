@@ -33,8 +33,12 @@ pub struct Member {
 impl Etcd {
     /// Returns why etcd cannot be measured here, if it cannot.
     pub fn obstacle() -> Option<String> {
-        let found = Command::new("etcd").arg("--version").output();
-        found.err().map(|_| "the command 'etcd' is not installed (Debian: etcd-server)".into())
+        Self::version().is_none().then(|| "the command 'etcd' is not installed (Debian: etcd-server)".into())
+    }
+
+    pub fn version() -> Option<String> {
+        let said = String::from_utf8(Command::new("etcd").arg("--version").output().ok()?.stdout).ok()?;
+        Some(said.lines().next()?.rsplit(' ').next()?.into())
     }
 
     /// Starts an etcd cluster on local ports, with or without TLS.

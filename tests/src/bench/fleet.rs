@@ -33,6 +33,8 @@ const CALM: u64 = 2;
 const CALM_TOGETHER: u64 = 4_000;
 /// Hosts that join at the same time.
 const AT_ONCE: usize = 32;
+/// Open files that the hosts leave to the rest of the benchmark.
+const OTHER_FILES: usize = 300;
 /// Interval for polling all hosts.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
@@ -65,7 +67,9 @@ impl Fleet {
     /// When one is not let in.
     pub async fn attach(cluster: &Cluster, hosts: usize, capacity: Capacity) -> anyhow::Result<Self> {
         let operator = cluster.client()?;
-        let joining = stream::iter(0..hosts).map(|number| Host::join(&operator, number, capacity));
+        let files = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE)?.0;
+        let spare = usize::try_from(files)?.saturating_sub(hosts + OTHER_FILES);
+        let joining = stream::iter(0..hosts).map(|number| Host::join(&operator, number, capacity, number < spare));
         let mut hosts: Vec<Arc<Host>> = joining.buffer_unordered(AT_ONCE).try_collect().await?;
         hosts.sort_by_key(|host| host.node);
         let (obey, obeyed) = watch::channel(false);
@@ -88,6 +92,15 @@ impl Fleet {
     pub async fn in_session(&self, patience: Duration) -> anyhow::Result<()> {
         let all = || self.hosts.iter().all(|host| host.is_in_session());
         until("every host is in session", patience, LOOK_AGAIN, async || all()).await
+    }
+
+    /// Waits until the hosts have their idle connections too.
+    ///
+    /// # Errors
+    /// When they have not within the patience.
+    pub async fn at_rest(&self, patience: Duration) -> anyhow::Result<()> {
+        let all = async || self.hosts.iter().all(|host| host.is_at_rest());
+        until("every host is connected to a follower", patience, 10 * LOOK_AGAIN, all).await
     }
 
     /// Waits until every host is in a newer session than `since`.

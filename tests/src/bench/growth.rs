@@ -94,6 +94,8 @@ pub struct Lists {
     pub writes_per_second: f64,
     pub whole_millis: Quantiles,
     pub page_millis: Quantiles,
+    /// The same page with only the fields of a table.
+    pub brief_page_millis: Quantiles,
 }
 
 #[derive(Debug, Serialize)]
@@ -134,7 +136,7 @@ async fn grow(cluster: &mut Cluster, root: &Path, settings: &Settings) -> anyhow
     eprintln!("  {machines} machines: {created_per_second:.0} created a second");
     at_rest(cluster).await?;
     let mut lists = Vec::new();
-    for every in PACES {
+    for every in PACES.into_iter().filter(|_| !settings.no_lists) {
         let read = read_lists(cluster, &clients, machines, every).await?;
         eprintln!("  list p99 {:.1} ms, page p99 {:.2} ms", read.whole_millis.p99, read.page_millis.p99);
         lists.push(read);
@@ -204,7 +206,7 @@ async fn read_lists(cluster: &Cluster, clients: &[Client], machines: usize, ever
         writers.spawn(load::paced_client(store, Operation::Write, until, chance, every));
     }
     let before = applied(cluster).await?;
-    let (mut whole, mut short) = (load::histogram(), load::histogram());
+    let [mut whole, mut short, mut briefs] = [(); 3].map(|()| load::histogram());
     let asked = ListVmsRequest { tenant: TENANT.into(), ..ListVmsRequest::default() };
     let (mut ids, lists) = (Vec::with_capacity(machines), (LISTED_ROWS / machines).clamp(2, LISTS));
     for round in 0..lists {
@@ -215,16 +217,23 @@ async fn read_lists(cluster: &Cluster, clients: &[Client], machines: usize, ever
         whole.record(u64::try_from(start.elapsed().as_micros())?)?;
         anyhow::ensure!(ids.len() == machines, "{} of {machines} machines are listed", ids.len());
     }
-    for page in 0..PAGES {
+    for (brief, page) in [false, true].into_iter().flat_map(|brief| (0..PAGES).map(move |page| (brief, page))) {
         let client = &clients[page % clients.len()];
-        let asked = ListVmsRequest { limit: SHORT_PAGE, after: ids[page * machines / PAGES].clone(), ..asked.clone() };
+        let asked =
+            ListVmsRequest { brief, limit: SHORT_PAGE, after: ids[page * machines / PAGES].clone(), ..asked.clone() };
         let start = Instant::now();
         client.read(asked, async |mut stub, request| stub.list_vms(request).await).await?;
-        short.record(u64::try_from(start.elapsed().as_micros())?)?;
+        let times = if brief { &mut briefs } else { &mut short };
+        times.record(u64::try_from(start.elapsed().as_micros())?)?;
     }
     let writes_per_second = (applied(cluster).await? - before) as f64 / began.elapsed().as_secs_f64();
     writers.shutdown().await;
-    Ok(Lists { writes_per_second, whole_millis: Quantiles::of(&whole), page_millis: Quantiles::of(&short) })
+    Ok(Lists {
+        writes_per_second,
+        whole_millis: Quantiles::of(&whole),
+        page_millis: Quantiles::of(&short),
+        brief_page_millis: Quantiles::of(&briefs),
+    })
 }
 
 /// Kills a follower and starts it again; returns the seconds from its start until it has caught up.
@@ -246,6 +255,7 @@ async fn applied_by(cluster: &Cluster, controller: usize) -> anyhow::Result<u64>
 }
 
 async fn fail_over(cluster: &mut Cluster, fleet: &Fleet) -> anyhow::Result<Failover> {
+    fleet.at_rest(10 * PATIENCE).await?;
     fleet.lapses(4 * PATIENCE).await?;
     let (before, leases, began) = (fleet.incarnations(), fleet.leases(), Instant::now());
     let write_millis = failover::kill_leader(cluster).await?;

@@ -29,6 +29,10 @@ pub fn of(results: &Results) -> Vec<Ratio> {
             add(format!("{operation}s, {WRITERS} clients ÷ {peer}"), rate(TREFOIL, operation), rate(peer, operation));
         }
     }
+    let gap = |system| results.failover.iter().find(|it| it.system == system).map(|it| it.quantile(0.5));
+    add("leader killed, until the next write: etcd's median ÷ ours".into(), gap(ETCD), gap(TREFOIL));
+    let memory = |system| results.memory.iter().find(|it| it.system == system).map(|it| it.resident_mib);
+    add("a member's memory after the run ÷ etcd's".into(), memory(TREFOIL), memory(ETCD));
     if let Some(growth) = &results.growth {
         let writes = rate(ETCD, Operation::Write);
         add("machines reported as running ÷ etcd's writes".into(), Some(growth.ran_per_second), writes);
@@ -36,6 +40,8 @@ pub fn of(results: &Results) -> Vec<Ratio> {
         let read_millis = cell(ETCD, Operation::Read, 1).map(|cell| cell.p50_micros as f64 / 1000.0);
         let page_millis = growth.lists.first().map(|lists| lists.page_millis.p50);
         add("a page of 100, p50 ÷ etcd's single read".into(), page_millis, read_millis);
+        let brief_millis = growth.lists.first().map(|lists| lists.brief_page_millis.p50);
+        add("a brief page of 100, p50 ÷ etcd's single read".into(), brief_millis, read_millis);
         for [leader, follower] in growth.listening.as_chunks().0 {
             let what = format!("the leader's CPU at {} beats/s ÷ a follower's", leader.asked_per_second);
             add(what, Some(leader.core), Some(follower.core));

@@ -42,7 +42,11 @@ pub fn print(results: &Results) {
     for memory in &results.memory {
         println!("resident memory of a member, {}: {:.0} MiB", memory.system, memory.resident_mib);
     }
-    println!("resident memory of an idle controller: {:.0} MiB", results.idle_mib);
+    println!(
+        "resident memory of an idle controller: {:.0} MiB, {:.0} of them anonymous",
+        results.idle_mib, results.idle_anonymous_mib
+    );
+    results.etcd_version.iter().for_each(|version| println!("etcd is version {version}"));
     println!("ratios:");
     results.ratios.iter().for_each(|ratio| println!("  {:>6.2}  {}", ratio.seen, ratio.what));
     for skipped in &results.skipped {
@@ -79,8 +83,10 @@ fn print_growth(results: &Results) {
         "  hosts joined {:.0}/s   machines created {:.0}/s   given a host {:.0}/s   said to run {:.0}/s",
         growth.joined_per_second, growth.created_per_second, growth.placed_per_second, growth.ran_per_second
     );
-    for Lists { writes_per_second, whole_millis, page_millis } in &growth.lists {
-        for (what, Quantiles { p50, p99 }) in [("the whole list", whole_millis), ("a page of 100", page_millis)] {
+    for Lists { writes_per_second, whole_millis, page_millis, brief_page_millis } in &growth.lists {
+        for (what, Quantiles { p50, p99 }) in
+            [("the whole list", whole_millis), ("a page of 100", page_millis), ("a brief page", brief_page_millis)]
+        {
             println!("  {what:<15} p50 {p50:>7.2}   p99 {p99:>7.2} ms, beside {writes_per_second:.0} writes/s");
         }
     }

@@ -155,8 +155,9 @@ impl<'a> Filter<'a> {
     }
 
     fn shown(&self, state: &State, vms: &[&Vm]) -> Vec<proto::Vm> {
+        let view = if self.asked.brief { view::brief_vm } else { view::vm };
         let mut all: Vec<_> =
-            self.core.with_telemetry(|telemetry| vms.iter().map(|vm| view::vm(state, telemetry, vm)).collect());
+            self.core.with_telemetry(|telemetry| vms.iter().map(|vm| view(state, telemetry, vm)).collect());
         for (shown, vm) in all.iter_mut().zip(vms).filter(|_| self.asked.with_use) {
             (shown.cpu_used_milli, shown.memory_used_bytes) =
                 (self.used(vm, Metric::Cpu), self.used(vm, Metric::Memory));

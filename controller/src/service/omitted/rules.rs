@@ -121,7 +121,7 @@ fn machines() -> Vec<Row> {
         ("ListVms StreamVms", filters, Means("no filter")),
         ("ListVms StreamVms", "label", Means("no filter")),
         ("ListVms StreamVms", "sort", Means("by the time of creation")),
-        ("ListVms StreamVms", "with_use", Means("no")),
+        ("ListVms StreamVms", "with_use brief", Means("no")),
         ("ListVms StreamVms", "at_least", Means("a current answer")),
         ("StreamVms", "limit", Unused),
         ("SetVmPower", "wanted", Required),

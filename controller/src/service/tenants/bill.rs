@@ -1,16 +1,17 @@
 //! Bills and prices.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::Range};
 
 use api::{error::ApiError, moment::moment_text, proto};
 use model::{
     CloudCommand, Command, Credit, State, TenantId, Timestamp,
+    archive::Key,
     bill::{Account, BillLine, EXACT_PER_NANO},
 };
 use tokio::task::{spawn_blocking, yield_now};
 
 use crate::{
-    core::{Freshness, caller::Caller},
+    core::{Core, Freshness, caller::Caller},
     service::{Service, call::Call, page, resolve},
 };
 
@@ -73,10 +74,10 @@ impl Service {
                 currency: state.cluster().seller.as_ref().map(|seller| seller.currency.clone()).unwrap_or_default(),
                 ..Default::default()
             };
-            Ok::<_, ApiError>((id, head, Account::open(state, id, from, to, now)))
+            Ok::<_, ApiError>((id, head, state.archived_use(id).cloned(), Account::open(state, id, from, to, now)))
         };
         let (begun, read_at) = self.core.read(body.stale.into(), look).await?;
-        let (tenant, head, mut account) = begun?;
+        let (tenant, head, archived, mut account) = begun?;
         // Read a long bill in steps, so that other tasks run in between.
         while self.core.replica.read(|state| account.read_on(state)) {
             yield_now().await;
@@ -84,11 +85,18 @@ impl Service {
         if self.core.replica.read(|state| state.closed_until(tenant).0) != head.closed_until_millis {
             return Err(ApiError::new("unavailable", "an invoice was closed while the bill was read: ask again"));
         }
+        if self.core.replica.read(|state| state.archived_use(tenant) != archived.as_ref()) {
+            return Err(ApiError::new("unavailable", "use was archived while the bill was read: ask again"));
+        }
         if self.core.replica.read(|state| account.is_outdated(state)) {
             return Err(ApiError::new(
                 "unavailable",
                 "an outage was taken out of the bill while it was read: ask again",
             ));
+        }
+        if let Some(archived) = archived.filter(|it| from < it.until) {
+            let read = move |core: &Core| with_archived(core, account, tenant, archived.parts);
+            account = self.on_disk(caller, read_at.index, read).await?;
         }
         let close = move || {
             let bill = account.close();
@@ -116,6 +124,20 @@ impl Service {
         let (prices, _) = self.core.read(Freshness::Linearizable, look).await?;
         Ok(proto::ListPricesReply { prices })
     }
+}
+
+/// Adds parts of a tenant's archived use to an account. Blocks.
+pub(super) fn with_archived(
+    core: &Core,
+    mut account: Account,
+    tenant: TenantId,
+    parts: Range<u32>,
+) -> Result<Account, ApiError> {
+    let missing = || ApiError::new("damaged", format!("archived use of {tenant} is missing on this controller"));
+    for part in parts {
+        account.add(core.archived(Key::Use { tenant, part })?.ok_or_else(missing)?);
+    }
+    Ok(account)
 }
 
 /// Sets a price that applies from a given time; 0 means now. If that time passes while the request is in progress, it counts as now

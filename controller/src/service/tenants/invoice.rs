@@ -2,7 +2,10 @@
 
 use api::{error::ApiError, invoice::decimal, proto};
 use model::{
-    Command, Digest, Invoice, InvoiceCommand, Reply, Seller, State, Timestamp, archive::Key, bill::BillLine, format,
+    ArchivedSum, Command, Digest, Invoice, InvoiceCommand, Reply, Seller, State, Timestamp,
+    archive::Key,
+    bill::{Account, BillLine, sum},
+    format,
 };
 
 use super::bill;
@@ -47,10 +50,15 @@ impl Service {
         &self,
         call: Call<proto::CloseInvoiceRequest>,
     ) -> Result<proto::Invoice, ApiError> {
+        let archived = self.archived_sum(&call).await?;
         let make = |state: &State, caller: &Caller, body: &proto::CloseInvoiceRequest| {
             let (tenant, _) = resolve::customer(state, caller, &body.tenant)?;
             bill::plausible_time("until_millis", body.until_millis.unwrap_or(0))?;
-            Ok(Command::Invoice(InvoiceCommand::Close { tenant, until: body.until_millis.map(Timestamp) }))
+            Ok(Command::Invoice(InvoiceCommand::Close {
+                tenant,
+                until: body.until_millis.map(Timestamp),
+                archived: archived.clone(),
+            }))
         };
         let (_, index, reply) = self.change("CloseInvoice", &call, make).await?;
         self.core.applied(index).await?;
@@ -59,6 +67,24 @@ impl Service {
             state.invoices_of(tenant).rfind(|invoice| invoice.id == id).map(|invoice| head(state, invoice))
         });
         closed.ok_or_else(|| ApiError::internal(format!("closing an invoice replied {reply:?}")))
+    }
+
+    /// Adds up the archived use of a period that ends within it.
+    async fn archived_sum(&self, call: &Call<proto::CloseInvoiceRequest>) -> Result<Option<ArchivedSum>, ApiError> {
+        let Some(to) = call.body.until_millis.map(Timestamp) else { return Ok(None) };
+        let look = |state: &State| {
+            call.caller.must_be_operator().ok()?;
+            let (tenant, _) = resolve::customer(state, &call.caller, &call.body.tenant).ok()?;
+            let (from, archived) = (state.open_since(tenant), state.archived_use(tenant).filter(|it| to < it.until)?);
+            Some((tenant, from, archived.parts.clone(), Account::empty(state, tenant, from, to)))
+        };
+        let (found, at) = self.core.read(Freshness::Linearizable, look).await?;
+        let Some((tenant, from, parts, account)) = found else { return Ok(None) };
+        let read = move |core: &Core| {
+            let exact = sum(&bill::with_archived(core, account, tenant, parts.clone())?.close().lines);
+            Ok(Some(ArchivedSum { from, parts, exact }))
+        };
+        self.on_disk(&call.caller, at.index, read).await
     }
 
     pub(in crate::service) async fn invoice_list(
@@ -73,7 +99,7 @@ impl Service {
         self.core.read(Freshness::Linearizable, look).await?.0
     }
 
-    /// Returns an invoice with its lines, after checking them against the digest that the quorum agreed on.
+    /// Returns an invoice with its lines, after checking them against the digest and the sum that the quorum agreed on.
     pub(in crate::service) async fn invoice_get(
         &self,
         call: Call<proto::NamedRef>,
@@ -86,17 +112,29 @@ impl Service {
                 ApiError::not_found(format!("invoice '{}' does not exist", body.name))
                     .with_subject("invoice", &body.name)
             })?;
-            Ok::<_, ApiError>((head(state, found), found.id, found.digest))
+            Ok::<_, ApiError>((
+                head(state, found),
+                found.clone(),
+                Account::empty(state, found.tenant, found.from, found.to),
+            ))
         };
         let (found, at) = self.core.read(body.stale.into(), look).await?;
-        let (head, invoice, digest) = found?;
+        let (head, Invoice { id: invoice, tenant, digest, archived, exact, .. }, account) = found?;
         let read = move |core: &Core| {
             let (mut lines, mut part) = (Vec::new(), 0);
             while let Some(more) = core.archived::<Vec<BillLine>>(Key::InvoiceLines { invoice, part })? {
                 lines.extend(more);
                 part += 1;
             }
-            if Digest::of(&format::encode(&lines)) != digest {
+            let mut is_whole = Digest::of(&format::encode(&lines)) == digest;
+            if let Some(parts) = archived {
+                let mut account = bill::with_archived(core, account, tenant, parts)?;
+                account.add(lines);
+                account.cut_at_prices();
+                lines = account.close().lines;
+                is_whole &= sum(&lines) == exact;
+            }
+            if !is_whole {
                 return Err(ApiError::new("damaged", format!("the lines of {invoice} are damaged on this controller")));
             }
             Ok(proto::Invoice { lines: lines.into_iter().map(bill::line).collect(), ..head })
@@ -159,4 +197,48 @@ pub(in crate::service) fn delete_credit(
 ) -> Result<Command, ApiError> {
     let (tenant, _) = resolve::customer(state, caller, &body.tenant)?;
     Ok(Command::Invoice(InvoiceCommand::DeleteCredit { tenant, nano: body.nano }))
+}
+
+#[cfg(test)]
+mod tests {
+    use model::{ImageCommand, ImageId, TenantId};
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::service::omitted::tests::world::World;
+
+    #[tokio::test]
+    async fn archived_use_is_on_the_bill_and_on_invoices_that_end_anywhere() {
+        let world = World::new().await;
+        let (cloud, tenant) = (&world.cloud, TenantId(1));
+        let ask = async |line: &str, body| world.json_as(&cloud.token, line, body).await;
+        let pass_time = async || {
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+            world.must("SetSeller", &json!({ "name": "Example", "currency": "EUR" })).await;
+            cloud.core.replica.read(State::now)
+        };
+        world.must("SetPrice", &json!({ "nano_per_hour": 7_919_000_000_u64 })).await;
+        let (middle, _) = (pass_time().await, pass_time().await);
+        cloud.operator(Command::Image(ImageCommand::Delete { image: ImageId(2) })).await;
+        let end = pass_time().await;
+        let bill = async |to: Timestamp| {
+            ask(&format!("GET /v1/bill?tenant=acme&to_millis={}", to.0), json!({})).await["lines"].clone()
+        };
+        let sum = |lines: &Value| -> u128 {
+            let of_image = lines.as_array().unwrap().iter().filter(|it| it["name"] == "two");
+            of_image.map(|it| it["exact"].as_str().unwrap().parse::<u128>().unwrap()).sum()
+        };
+        let (first, whole) = (bill(middle).await, bill(end).await);
+        assert!(0 < sum(&first) && sum(&first) < sum(&whole), "{whole}");
+
+        cloud.operator(Command::Invoice(InvoiceCommand::Archive { tenant, until: end })).await;
+        assert!(cloud.core.replica.read(|state| state.lines().is_empty()));
+        assert_eq!((&bill(middle).await, &bill(end).await), (&first, &whole));
+        let rest = sum(&whole) - sum(&first);
+        for (until, invoiced, open) in [(middle, sum(&first), rest), (end, rest, 0)] {
+            let closed = ask("POST /v1/invoices", json!({ "tenant": "acme", "until_millis": until.0 })).await;
+            let shown = ask(&format!("GET /v1/invoices/{}", closed["id"].as_str().unwrap()), json!({})).await;
+            assert_eq!((sum(&shown["lines"]), sum(&bill(end).await)), (invoiced, open), "{shown}");
+        }
+    }
 }

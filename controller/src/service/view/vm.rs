@@ -45,6 +45,38 @@ fn log_in(state: &State, vm: &Vm, shown: &proto::Vm) -> String {
     }
 }
 
+/// Fills only the fields that a table of machines shows.
+pub(crate) fn brief_vm(state: &State, telemetry: &Telemetry, vm: &Vm) -> proto::Vm {
+    let nics = vm.nics.iter().map(|nic| proto::Nic { ip: address(state, nic), ..Default::default() }).collect();
+    proto::Vm { nics, ..columns(state, telemetry, vm) }
+}
+
+fn columns(state: &State, telemetry: &Telemetry, vm: &Vm) -> proto::Vm {
+    proto::Vm {
+        id: vm.id.to_string(),
+        tenant: tenant_name(state, vm.tenant),
+        name: vm.name.clone(),
+        status: vm.status().to_string(),
+        reason: health::reason_of(state, vm),
+        health: health(health::of_vm(state, vm)),
+        last_end: vm.last_end.as_ref().map(|end| end.kind.to_string()).unwrap_or_default(),
+        node: vm.placement.and_then(|it| state.nodes().get(&it.node)).map(|node| node.name.clone()).unwrap_or_default(),
+        floating_ip: state.floating_ip_of(vm.id).map(|row| row.ip.to_string()).unwrap_or_default(),
+        vcpus: vm.size.vcpus,
+        memory_bytes: vm.size.memory_bytes,
+        present_vcpus: vm.growing.map_or(0, |it| it.has.vcpus),
+        present_memory_bytes: vm.growing.map_or(0, |it| it.has.memory_bytes),
+        disk_bytes: state.root_bytes(vm),
+        progress: vm_progress(state, telemetry, vm),
+        labels: crate::service::tenants::label::view(state, vm),
+        ..Default::default()
+    }
+}
+
+fn address(state: &State, nic: &model::Nic) -> String {
+    if state.knows_addresses(nic.network) { nic.ip.to_string() } else { String::new() }
+}
+
 pub(crate) fn vm(state: &State, telemetry: &Telemetry, vm: &Vm) -> proto::Vm {
     let node = vm.placement.and_then(|placement| state.nodes().get(&placement.node));
     let root = state.root_volume(vm.id);
@@ -52,34 +84,19 @@ pub(crate) fn vm(state: &State, telemetry: &Telemetry, vm: &Vm) -> proto::Vm {
     let moves_to = state.moves_disk(vm).then(|| vm.backups.moves_to.unwrap_or(storage_pool));
     proto::Vm {
         revision: state.revision(vm),
-        last_end: vm.last_end.as_ref().map(|end| end.kind.to_string()).unwrap_or_default(),
         started_at_millis: vm.started_at.unwrap_or_default().0,
         last_end_at_millis: vm.last_end.as_ref().map_or(0, |end| end.at.0),
-        id: vm.id.to_string(),
-        tenant: tenant_name(state, vm.tenant),
-        name: vm.name.clone(),
-        status: vm.status().to_string(),
-        reason: health::reason_of(state, vm),
-        health: health(health::of_vm(state, vm)),
         flavor: vm.flavor_text().into(),
         #[allow(deprecated)]
         template: vm.flavor_text().into(),
         image: image_name(state, vm.image, vm.tenant),
-        node: node.map(|node| node.name.clone()).unwrap_or_default(),
-        floating_ip: state.floating_ip_of(vm.id).map(|row| row.ip.to_string()).unwrap_or_default(),
         epoch: vm.placement.map(|placement| placement.epoch).unwrap_or_default(),
-        vcpus: vm.size.vcpus,
-        memory_bytes: vm.size.memory_bytes,
-        present_vcpus: vm.growing.map_or(0, |it| it.has.vcpus),
-        present_memory_bytes: vm.growing.map_or(0, |it| it.has.memory_bytes),
-        disk_bytes: state.root_bytes(vm),
         storage_pool: state.pool_name(storage_pool),
         volumes: state.volumes_of(vm.id).map(|row| volume::of_vm(state, row)).collect(),
         loses_nothing: state.loses_nothing(vm),
         moves_disk_to: moves_to.map(|pool| state.pool_name(pool)).unwrap_or_default(),
         data_disks: vm.disks.iter().map(Into::into).collect(),
         nics: vm.nics.iter().map(|card| nic(state, vm, card)).collect(),
-        progress: vm_progress(state, telemetry, vm),
         created_at_millis: vm.created_at.0,
         changed_at_millis: vm.changed_at.0,
         recovery: vm.recovery.to_string(),
@@ -115,13 +132,12 @@ pub(crate) fn vm(state: &State, telemetry: &Telemetry, vm: &Vm) -> proto::Vm {
         move_failures: vm.move_failure.as_ref().map_or(0, |failure| failure.count),
         cloned_from: vm.copy_of.and_then(|id| state.vms().get(&id)).map(|it| it.name.clone()).unwrap_or_default(),
         details: Some(super::details::details(state, vm)),
-        labels: crate::service::tenants::label::view(state, vm),
-        ..hardware(state, vm)
+        ..hardware(state, vm, columns(state, telemetry, vm))
     }
 }
 
 /// Fills the fields of the machine's virtual hardware.
-fn hardware(state: &State, vm: &Vm) -> proto::Vm {
+fn hardware(state: &State, vm: &Vm, rest: proto::Vm) -> proto::Vm {
     let disk_limit = state.disk_limit_of(vm);
     let cdrom = |(drive, image): (u32, Option<ImageId>)| proto::Cdrom {
         drive,
@@ -150,7 +166,7 @@ fn hardware(state: &State, vm: &Vm) -> proto::Vm {
         boot_order: vm.devices.boots_from().map(|device| device.to_string()).into(),
         devices_pending: !vm.devices.pending.is_empty(),
         devices_problem: vm.devices.problem.clone(),
-        ..Default::default()
+        ..rest
     }
 }
 
@@ -160,7 +176,7 @@ fn nic(state: &State, vm: &Vm, nic: &model::Nic) -> proto::Nic {
     proto::Nic {
         network: network.map_or_else(|| nic.network.to_string(), |network| network.name.clone()),
         mac: nic.mac.to_string(),
-        ip: if state.knows_addresses(nic.network) { nic.ip.to_string() } else { String::new() },
+        ip: address(state, nic),
         ip6: network.and_then(|network| Some(network.range6?.address(nic.ip).to_string())).unwrap_or_default(),
         rate_in_mbit: rates.in_mbit,
         rate_out_mbit: rates.out_mbit,

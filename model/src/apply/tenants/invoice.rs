@@ -1,8 +1,10 @@
 //! Invoices: one log entry closes a tenant's billing period and moves its bill lines from memory to the archive.
 
+use std::ops::Range;
+
 use crate::{
-    Cause, Credit, Digest, Invoice, InvoiceCommand, InvoiceId, Line, Meter, Noun, Reply, Seller, State, TenantId,
-    Timestamp,
+    ArchivedSum, ArchivedUse, Cause, Credit, Digest, Invoice, InvoiceCommand, InvoiceId, Line, Meter, Noun, Reply,
+    Seller, State, TenantId, Timestamp,
     apply::{Applied, EntryContext, check},
     archive::Key,
     bill::{self, Account, BillLine},
@@ -20,7 +22,10 @@ impl State {
         use InvoiceCommand as C;
         match command {
             C::SetSeller { seller } => self.set_seller(seller),
-            C::Close { tenant, until } => self.close_invoice(m, *tenant, until.unwrap_or(m.now)),
+            C::Close { tenant, until, archived } => {
+                self.close_invoice(m, *tenant, until.unwrap_or(m.now), archived.as_ref())
+            }
+            C::Archive { tenant, until } => self.archive_use(*tenant, *until),
             C::Credit { tenant, nano, reason } => self.credit(m, *tenant, *nano, reason),
             C::DeleteCredit { tenant, nano } => match self.drop_credit(*tenant, *nano) {
                 Some(_) => Ok(Reply::Done),
@@ -59,7 +64,13 @@ impl State {
         Ok(Reply::Done)
     }
 
-    fn close_invoice(&mut self, m: EntryContext, tenant: TenantId, to: Timestamp) -> Applied {
+    fn close_invoice(
+        &mut self,
+        m: EntryContext,
+        tenant: TenantId,
+        to: Timestamp,
+        sum: Option<&ArchivedSum>,
+    ) -> Applied {
         let tenant_name = self.customer(tenant).cloned().ok_or_else(|| check::missing(Noun::Tenant, tenant))?;
         let unset = || {
             Cause::NotSetUp.refusal("invoices need a seller first: trefoil invoice seller NAME --currency EUR".into())
@@ -73,6 +84,7 @@ impl State {
             };
             return Err(check::invalid("until", moment_text(to.0), allowed));
         }
+        let (archived, earlier) = self.take_archived(tenant, from..to, sum)?;
         let mut account = Account::open(self, tenant, from, to, m.now);
         while account.read_on(self) {}
         account.cut_at_prices();
@@ -85,15 +97,56 @@ impl State {
             self.archive(Key::InvoiceLines { invoice: id, part }, format::encode(lines));
         }
         self.forget_use(tenant, to);
-        let exact = lines.iter().fold(0_u128, |sum, line| sum.saturating_add(line.exact));
+        let exact = bill::sum(&lines).saturating_add(earlier);
         let (credits, digest) = (self.take_credits(tenant), Digest::of(&format::encode(&lines)));
-        let invoice = Invoice { id, tenant, tenant_name, seller, from, to, closed_at: m.now, exact, credits, digest };
+        let invoice =
+            Invoice { id, tenant, tenant_name, seller, from, to, closed_at: m.now, exact, credits, digest, archived };
         self.invoices.put((tenant, id), invoice);
         Ok(Reply::Invoice(tenant, id))
     }
 
+    fn archive_use(&mut self, tenant: TenantId, until: Timestamp) -> Applied {
+        let oldest = self.lines.range((tenant, 0)..=(tenant, u64::MAX)).take_while(|(_, line)| line.to <= until);
+        let (keys, lines): (Vec<_>, Vec<BillLine>) =
+            oldest.take(LINES_A_ROW).map(|(key, line)| (*key, line.into())).unzip();
+        let Some(last) = lines.iter().map(|line| line.to).max() else { return Ok(Reply::Done) };
+        let ArchivedUse { parts, until, exact } = self.archived_use.get(&tenant).cloned().unwrap_or_default();
+        self.archive(Key::Use { tenant, part: parts.end }, format::encode(&lines));
+        let mut account = Account::empty(self, tenant, self.open_since(tenant), last);
+        account.add(lines);
+        let exact = exact.saturating_add(bill::sum(&account.close().lines));
+        self.archived_use.put(tenant, ArchivedUse { parts: parts.start..parts.end + 1, until: until.max(last), exact });
+        keys.iter().for_each(|key| self.drop_line(key));
+        Ok(Reply::Done)
+    }
+
+    /// Marks the archived use of a period as invoiced. Returns its parts and its sum.
+    fn take_archived(
+        &mut self,
+        tenant: TenantId,
+        period: Range<Timestamp>,
+        sum: Option<&ArchivedSum>,
+    ) -> Result<(Option<Range<u32>>, u128), crate::Rejection> {
+        let Some(ArchivedUse { parts, until, exact }) = self.archived_use(tenant).cloned() else {
+            return Ok((None, 0));
+        };
+        let (taken, first) = match sum {
+            _ if until <= period.end => (exact, parts.end),
+            Some(sum) if (sum.from, &sum.parts) == (period.start, &parts) && sum.exact <= exact => {
+                (sum.exact, parts.start)
+            }
+            _ => {
+                return Err(
+                    Cause::Busy.refusal("use of this period was archived or invoiced meanwhile: ask again".into())
+                );
+            }
+        };
+        self.archived_use.put(tenant, ArchivedUse { parts: first..parts.end, until, exact: exact - taken });
+        Ok((Some(parts), taken))
+    }
+
     /// Returns the beginning of a tenant's open period.
-    pub(crate) fn open_since(&self, tenant: TenantId) -> Timestamp {
+    pub fn open_since(&self, tenant: TenantId) -> Timestamp {
         let created_at = self.tenants.get(&tenant).map_or(self.cluster().created_at, |row| row.created_at);
         self.closed_until(tenant).max(created_at)
     }

@@ -26,7 +26,7 @@ fn backup(site: &Site) -> DesiredImage {
     std::fs::create_dir(&parts).unwrap();
     std::fs::write(parts.join(archive::VARIABLES), VARIABLES).unwrap();
     std::fs::write(&backup, file::bytes(2 * MIB, 7, None)).unwrap();
-    archive::append(&backup, &parts).unwrap();
+    archive::append(&backup, &parts, &crate::job::Job::new(std::time::Duration::from_secs(600))).unwrap();
     let mut image = stored(site, &std::fs::read(backup).unwrap(), ImageFormat::Qcow2);
     image.parts.uefi_variables = true;
     image

@@ -39,6 +39,7 @@ fn spec() -> GuestSpec {
         base_parts: Default::default(),
         seed_revision: 0,
         links_devices: false,
+        subclusters: false,
         hardware: Default::default(),
         disk_limit: Default::default(),
         volumes: vec![],

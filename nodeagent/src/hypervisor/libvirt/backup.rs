@@ -156,7 +156,7 @@ impl Draft {
         let (root, file) = (&self.copies[0], self.copies[0].with_extension("qcow2"));
         // Other guests will run on this file.
         give(root, User::of_this_process())?;
-        archive::append(root, &self.folder)?;
+        archive::append(root, &self.folder, job)?;
         fs::rename(root, &file).map_err(|e| failed("move", root, e))?;
         let size_bytes = fs::metadata(&file).map_err(|e| failed("look at", &file, e))?.len();
         let (parent, parts) = (parent.map(|parent| parent.digest), self.parts.clone());

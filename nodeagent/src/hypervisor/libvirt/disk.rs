@@ -43,8 +43,10 @@ pub fn make_overlay(spec: &GuestSpec, disk: &Path, user: User) -> Result<()> {
     let (base, format) = base(spec)?;
     let (part, size) = (disk.with_extension("part"), spec.size.disk_bytes.to_string());
     give_empty(&part, user)?;
+    // Clusters keep their 64 KiB, because an increment stores whole clusters.
+    let options = if spec.subclusters { "extended_l2=on" } else { "extended_l2=off" };
     // `-u` leaves the base unopened: the store is closed to this user.
-    let create = ["create", "-q", "-u", "-f", "qcow2", "-F", format, "-b"];
+    let create = ["create", "-q", "-u", "-f", "qcow2", "-o", options, "-F", format, "-b"];
     qemu_img(user, &create, &[base.as_os_str(), part.as_os_str(), OsStr::new(&size)])?;
     put_in_place(&part, disk)
 }

@@ -109,7 +109,7 @@ mod tests {
             let (backup, part) = (store.path().join(write), folder.path().join(name_of(&disk)));
             [&backup, &part].into_iter().for_each(|file| make(file, disk.bytes, user).unwrap());
             qemu_io(&part, &[write]);
-            append(&backup, folder.path()).unwrap();
+            append(&backup, folder.path(), &crate::job::Job::new(std::time::Duration::from_secs(600))).unwrap();
             disk::qemu_img(user, &["check"], &[backup.as_os_str()]).unwrap();
             backup
         };

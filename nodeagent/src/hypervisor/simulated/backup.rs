@@ -55,7 +55,7 @@ fn write(file: &Path, guest: &SimGuest, parent: Option<Digest>, parts: &ImagePar
         let empty = image(&SimGuest { disk_bytes: disk.bytes, ..guest.clone() }, None);
         write_whole(&folder.join(format!("{}.qcow2", disk.name)), &empty)?;
     }
-    archive::append(file, &folder)?;
+    archive::append(file, &folder, &crate::job::Job::new(std::time::Duration::from_secs(600)))?;
     fs::remove_dir(&folder).and_then(|()| fs::metadata(file)).map(|it| it.len()).map_err(|e| failed("write", file, e))
 }
 

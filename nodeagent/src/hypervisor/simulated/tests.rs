@@ -48,6 +48,7 @@ fn spec(vm: u64) -> GuestSpec {
         base_parts: Default::default(),
         seed_revision: 0,
         links_devices: false,
+        subclusters: false,
         hardware: Default::default(),
         disk_limit: Default::default(),
         volumes: vec![],

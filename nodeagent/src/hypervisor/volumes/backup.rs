@@ -137,7 +137,7 @@ impl Volumes<'_> {
             variables.iter().try_for_each(|bytes| write_whole(&folder.join(VARIABLES), bytes))?;
             let since = since.as_ref().map(|(snapshot, parent)| Since { snapshot, parent: *parent });
             let exported = pool.export(snapshot, since, file, job)?;
-            archive::append(file, folder)?;
+            archive::append(file, folder, job)?;
             job.must_end().map_or(Ok(()), |why| Err(transient(why.into())))?;
             let parts = ImageParts { disks, uefi_variables: variables.is_some(), ..ImageParts::default() };
             described(file, consistency, exported.parent, parts)

@@ -62,7 +62,7 @@ impl Volumes<'_> {
                 Ok(VolumePart { volume: it.volume, pool: it.pool, disk: DataDisk { name: it.name.clone(), bytes } })
             };
             let volumes = volumes.iter().filter(|it| !it.is_root()).map(part).collect::<Outcome<_>>()?;
-            archive::append(file, folder)?;
+            archive::append(file, folder, job)?;
             job.must_end().map_or(Ok(()), |why| Err(transient(why.into())))?;
             described(
                 file,

@@ -1,6 +1,6 @@
 //! Runs `qemu-img` on local volumes. It runs as the job's user, gets its files as descriptors, and follows no backing file.
 
-use std::{fs::File, os::unix::fs::MetadataExt, path::Path, time::Duration};
+use std::{fs::File, ops::Range, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
 use serde_json::json;
 
@@ -50,6 +50,23 @@ pub fn copy(volume: &Path, to: &Path, user: User, job: &Job) -> Result<()> {
         lent(to, user, |to| {
             let convert = tool(&["convert", "-p", "-t", "writeback", "-O", "qcow2", &alone(from), &path_of(to)], user);
             run(Tool { files: vec![from, to], job: Some(job), total_bytes, ..convert })
+        })
+    })
+}
+
+/// Compresses the image at `bytes` of a file into the empty file `to`.
+pub fn compress(file: &Path, bytes: Range<u64>, to: &Path, user: User, job: &Job) -> Result<()> {
+    let total_bytes = bytes.end - bytes.start;
+    lent(file, user, |from| {
+        let whole = json!({ "driver": "file", "filename": path_of(from) });
+        let part = json!({ "driver": "raw", "offset": bytes.start, "size": total_bytes, "file": whole });
+        let image = json!({ "driver": "qcow2", "file": if bytes.start == 0 { whole } else { part }, "backing": null });
+        lent(to, user, |to| {
+            let (image, target) = (format!("json:{image}"), path_of(to));
+            let options =
+                ["convert", "-p", "-c", "-W", "-t", "writeback", "-O", "qcow2", "-o", "compression_type=zstd"];
+            let convert = tool(&[&options[..], &[&image, &target]].concat(), user);
+            run(Tool { files: vec![from, to], job: Some(job), total_bytes, is_background: true, ..convert })
         })
     })
 }

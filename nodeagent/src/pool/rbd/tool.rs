@@ -46,6 +46,8 @@ pub struct Tool<'a> {
     pub has_lease: Option<&'a (dyn Fn() -> bool + Sync)>,
     /// The bytes that the percentages in the program's output are a part of; 0 if it prints none.
     pub total_bytes: u64,
+    /// The program gets the lowest CPU priority.
+    pub is_background: bool,
 }
 
 pub struct Ended {
@@ -95,7 +97,11 @@ impl Tool<'_> {
             command.uid(user.uid).gid(user.gid);
         }
         let (agent, kept): (_, Vec<RawFd>) = (getpid(), self.files.iter().map(|file| file.as_raw_fd()).collect());
+        let is_background = self.is_background;
         let prepare = move || {
+            if is_background {
+                rustix::process::setpriority_process(None, 19)?;
+            }
             // The signal comes when the starting thread ends, and that thread waits for the program.
             set_parent_process_death_signal(Some(Signal::KILL))?;
             if getppid() != Some(agent) {

@@ -15,8 +15,8 @@ use api::{
     beat::BeatKey,
     client::{self, Client, Joined, LEADER_KEY, new_request_id},
     proto::{Frame, IssueJoinTokenRequest, node_session_client::NodeSessionClient},
-    session::{FromAgent, MAX_FRAME_BYTES, ToAgent},
-    tls::{Credentials, Identity, client_tls, connect_session, make_key_and_csr},
+    session::{FromAgent, MAX_FRAME_BYTES, Standby, ToAgent},
+    tls::{Credentials, Identity, client_tls, make_key_and_csr},
 };
 use model::{
     Capacity, HypervisorKind, NodeId, Phase, VmId,
@@ -55,6 +55,9 @@ pub struct Host {
     pub assigned: AtomicU64,
     pub reported: AtomicUsize,
     pub permit: Mutex<Permit>,
+    standby: Standby,
+    /// False if this process has no file left for a second connection.
+    wants_standby: bool,
     /// Every machine that the host was assigned.
     pub vms: Mutex<BTreeSet<VmId>>,
     /// The last network that the host was assigned. It is updated only while there is a receiver.
@@ -72,13 +75,20 @@ struct Machines {
     known: BTreeMap<VmId, (u64, u32, Phase)>,
     waiting: BTreeMap<VmId, VmReport>,
     number: u64,
-    /// The machines in each unacknowledged frame.
-    under_way: BTreeMap<u64, Vec<VmId>>,
+    /// The reports in each unacknowledged frame.
+    under_way: BTreeMap<u64, Vec<VmReport>>,
+    received: model::Received,
+    receipt: Option<api::session::Receipt>,
 }
 
 impl Host {
     /// Makes the host a member of the cloud.
-    pub async fn join(operator: &Client, number: usize, capacity: Capacity) -> anyhow::Result<Arc<Self>> {
+    pub async fn join(
+        operator: &Client,
+        number: usize,
+        capacity: Capacity,
+        wants_standby: bool,
+    ) -> anyhow::Result<Arc<Self>> {
         // Use loopback addresses on which nothing listens, so that a controller that probes a host sends nothing off this machine.
         let ip = format!("127.9.{}.{}", number / 250, number % 250 + 1);
         let address = format!("{ip}:7471");
@@ -109,6 +119,7 @@ impl Host {
             mtu: 1450,
             survey: Default::default(),
             caller: Default::default(),
+            received: Default::default(),
         };
         Ok(Arc::new(Self {
             number,
@@ -121,6 +132,8 @@ impl Host {
             assigned: AtomicU64::new(0),
             reported: AtomicUsize::new(0),
             permit: Mutex::default(),
+            standby: Standby::default(),
+            wants_standby,
             vms: Mutex::default(),
             network: watch::Sender::new(None),
         }))
@@ -130,6 +143,10 @@ impl Host {
         self.in_session.load(Relaxed)
     }
 
+    pub fn is_at_rest(&self) -> bool {
+        self.is_in_session() && self.wants_standby != self.standby.is_empty()
+    }
+
     /// Keeps a session with the leader. Never ends.
     pub async fn keep_session(
         self: Arc<Self>,
@@ -137,13 +154,21 @@ impl Host {
         leader: Arc<AtomicUsize>,
         obeyed: watch::Receiver<bool>,
     ) {
+        let tls = client_tls(&self.credentials);
         let mut chance = Chance::new(self.number as u64);
         let (mut pause, mut machines) = (FIRST_PAUSE, Machines::default());
         loop {
             let mut hint = Some(controllers[leader.load(Relaxed)].clone());
             for _ in 0..controllers.len() {
                 let Some(endpoint) = hint.take() else { break };
-                hint = self.session(&endpoint, &mut machines, obeyed.clone()).await;
+                // An agent connects to all others. This process has too few files, and takes the one that stands first for election.
+                let next = || {
+                    controllers.iter().filter(|it| **it != endpoint).take(self.wants_standby.into()).cloned().collect()
+                };
+                hint = tokio::select! {
+                    hint = self.session(&endpoint, &mut machines, obeyed.clone()) => hint,
+                    never = self.standby.keep(next, &tls) => never,
+                };
                 if self.in_session.swap(false, Relaxed) {
                     pause = FIRST_PAUSE;
                     // Wait as long as the answer to the next heartbeat takes to come.
@@ -164,17 +189,21 @@ impl Host {
         machines: &mut Machines,
         mut obeyed: watch::Receiver<bool>,
     ) -> Option<String> {
-        let channel = connect_session(endpoint, &client_tls(&self.credentials)).ok()?;
+        let channel = self.standby.channel(endpoint, &client_tls(&self.credentials)).ok()?;
         let mut client = NodeSessionClient::new(channel).max_decoding_message_size(2 * MAX_FRAME_BYTES);
         let (tell, told) = mpsc::channel(FRAMES_UNDER_WAY);
         let mut hello = self.hello.clone();
-        if let FromAgent::Hello { caller, .. } = &mut hello {
+        if let FromAgent::Hello { caller, received, .. } = &mut hello {
+            (caller.receipt, *received) = (machines.receipt, machines.received.clone());
             (caller.nonce, caller.incarnation) = (1, self.incarnation.load(Relaxed));
         }
         tell.send(Frame { body: encode(&hello).into() }).await.ok()?;
         let call = Request::new(ReceiverStream::new(told));
-        let attached = timeout(ATTACH_TIMEOUT, client.attach(call)).await.ok()?;
-        let mut answers = match attached {
+        let attached = timeout(ATTACH_TIMEOUT, client.attach(call)).await;
+        if !matches!(attached, Ok(Err(_))) {
+            self.standby.forget(endpoint);
+        }
+        let mut answers = match attached.ok()? {
             Ok(answers) => answers.into_inner(),
             Err(status) => return Some(status.metadata().get(LEADER_KEY)?.to_str().ok()?.to_owned()),
         };
@@ -199,7 +228,9 @@ impl Host {
                     self.in_session.store(true, Relaxed);
                 }
                 ToAgent::Delta(delta) => {
-                    if self.assigned.swap(delta.incarnation, Relaxed) != delta.incarnation {
+                    let is_first = self.assigned.swap(delta.incarnation, Relaxed) != delta.incarnation;
+                    machines.received.note(&delta, is_first);
+                    if is_first {
                         self.permit.lock().ok()?.assigned(&delta);
                     }
                     machines.hear(&delta.vms.new);
@@ -211,11 +242,8 @@ impl Host {
                         machines.under_way.extract_if(..=number, |_, _| true).map(|(_, vms)| vms.len()).sum();
                     self.reported.fetch_add(done, Relaxed);
                 }
-                ToAgent::Roster(_)
-                | ToAgent::Renew
-                | ToAgent::Certificate(_)
-                | ToAgent::Level(_)
-                | ToAgent::Receipt(_) => {}
+                ToAgent::Roster(_) | ToAgent::Renew | ToAgent::Certificate(_) | ToAgent::Level(_) => {}
+                ToAgent::Receipt(receipt) => machines.receipt = Some(receipt),
             }
         }
     }
@@ -224,12 +252,9 @@ impl Host {
 impl Machines {
     /// Prepares for a new session, in which everything that was not acknowledged is reported again.
     fn begin_again(&mut self) {
-        let told = self.under_way.values().flatten().chain(self.waiting.keys());
-        for vm in told {
-            self.known.remove(vm);
+        for report in std::mem::take(&mut self.under_way).into_values().rev().flatten() {
+            self.waiting.entry(report.vm).or_insert(report);
         }
-        self.under_way.clear();
-        self.waiting.clear();
     }
 
     /// Adds reports about machines whose desired state differs from their last report.
@@ -256,7 +281,7 @@ impl Machines {
     fn next(&mut self) -> FromAgent {
         let reports: Vec<VmReport> = std::mem::take(&mut self.waiting).into_values().collect();
         self.number += 1;
-        self.under_way.insert(self.number, reports.iter().map(|report| report.vm).collect());
+        self.under_way.insert(self.number, reports.clone());
         FromAgent::Reports { number: self.number, reports: reports.into_iter().map(model::Report::Vm).collect() }
     }
 }

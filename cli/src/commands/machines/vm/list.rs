@@ -74,8 +74,13 @@ pub async fn run(args: ListArgs, context: &Context) -> Result<(), ApiError> {
         stale: context.stale,
         ..ListVmsRequest::default()
     };
-    let all = async |asked| {
-        let list = context.client.all_vms(asked).await?;
+    let all = async |asked: ListVmsRequest| {
+        let brief = context.format != output::Format::Json;
+        let list = match context.client.all_vms(ListVmsRequest { brief, ..asked.clone() }).await {
+            // A controller of release 0.1.0 refuses the field.
+            Err(error) if brief && error.code == "invalid-argument" => context.client.all_vms(asked).await?,
+            list => list?,
+        };
         Ok::<_, ApiError>(ListVmsReply { vms: crate::labels::filter(list.vms, &context.labels)?, ..list })
     };
     let mut shown = all(asked.clone()).await?;

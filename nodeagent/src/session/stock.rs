@@ -1,0 +1,45 @@
+//! What a host tells a rebuilt quorum about its guests and volumes.
+
+use api::session::FromAgent;
+use model::{Assignment, Held, Phase, VolumeStock, assignment::Power};
+
+use crate::{
+    hypervisor::{Guest, GuestPower, Hypervisor, volumes},
+    pool::local::Local,
+};
+
+/// Lists the guests and volumes that this host holds, for a quorum that may know less. Never waits for Ceph.
+pub(crate) fn stock(
+    hypervisor: &dyn Hypervisor,
+    local: &Local,
+    obeyed: Option<&Assignment>,
+) -> anyhow::Result<FromAgent> {
+    let (guests, scanned) = volumes::scan(hypervisor)?;
+    let (open, arrived) = (volumes::stock(hypervisor, &guests)?, volumes::arrived(hypervisor, &guests)?);
+    let volumes = VolumeStock { open, files: local.volumes()?, arrived };
+    let phase = |guest: &Guest| {
+        Some(match guest.power {
+            // Nobody has suspended a guest that waits for its clients to enter the log.
+            _ if scanned.held.contains(&guest.vm) => Phase::Running,
+            GuestPower::Running => Phase::Running,
+            GuestPower::Suspended | GuestPower::Asleep | GuestPower::Stalled => Phase::Suspended,
+            GuestPower::Off(_) => Phase::Stopped,
+            GuestPower::Arriving => return None,
+            // A guest that was handed over will run here under the last assignment. Any other is still the source's.
+            GuestPower::Arrived => {
+                match obeyed?.vms.iter().find(|it| (it.vm, it.epoch) == (guest.vm, guest.epoch))?.power {
+                    Power::Running => Phase::Running,
+                    Power::Suspended => Phase::Suspended,
+                    Power::Stopped => Phase::Stopped,
+                    Power::Arriving | Power::Absent => return None,
+                }
+            }
+        })
+    };
+    let held = |guest: &Guest| Some((guest.vm, Held { epoch: guest.epoch, phase: phase(guest)? }));
+    let guests = guests.iter().filter_map(held).collect();
+    Ok(match volumes == VolumeStock::default() {
+        true => FromAgent::Stock(guests),
+        false => FromAgent::StockWithVolumes(guests, volumes),
+    })
+}
