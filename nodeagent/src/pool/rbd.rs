@@ -67,6 +67,8 @@ struct Known {
     verified: Option<Files>,
     /// The last survey that found nothing lacking.
     surveyed: Option<(Instant, Space)>,
+    /// The last probe has succeeded.
+    works: bool,
     full: bool,
     /// The other Ceph pool that takes the data of new images, as with erasure coding.
     data_pool: Option<String>,
@@ -136,7 +138,7 @@ pub(super) fn inspect(data: &Path, name: &str) -> Result<String> {
 
 impl Pool for Rbd {
     fn probe(&self) -> Result<Space> {
-        probe::probe(&Session::impatient(self)?)
+        probe::probe(self)
     }
 
     fn images(&self) -> Result<Vec<String>> {

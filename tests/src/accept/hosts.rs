@@ -38,6 +38,12 @@ pub fn kvm_lines() -> Vec<Line> {
         stock!(Kvm, "the guard under KVM", "the guest is stopped, and goes on", confinement::guard),
         stock!(Kvm, "Linux under KVM, by doctor --guest", "each check is good, with no denial", kvm::doctor),
         stock!(Kvm, "Linux under KVM: security group, volume, growth", "each works, with no denial", kvm::linux),
+        stock!(
+            Kvm,
+            "Linux under KVM: a warm start, and the guard",
+            "each works, with no denial",
+            kvm::linux_warm_and_guarded
+        ),
         stock!(Kvm, "a warm start under KVM", "it starts, with no denial", confinement::warm_and_director),
         stock!(
             Kvm,

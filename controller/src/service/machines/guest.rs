@@ -151,7 +151,8 @@ impl Located {
         if !caller.actor().may(&Command::Vm(VmCommand::Reboot { vm: self.vm, stop_grace_millis: 0 })) {
             return Err(caller.actor().forbidden().into());
         }
-        self.must_run()
+        // A guest that waits for its disk still has a console, and says there what it waits for.
+        if self.status == Status::Interrupted { Ok(()) } else { self.must_run() }
     }
 
     fn must_run(&self) -> Result<(), ApiError> {

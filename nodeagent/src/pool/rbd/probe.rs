@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::{
     super::{PoolError, Result, Space},
+    Rbd,
     session::{Session, lacks_pool, parse, silent},
 };
 
@@ -15,7 +16,27 @@ const SURVEY_EVERY: Duration = Duration::from_secs(30);
 /// Changes nothing, because no client has a port. Ceph checks the right first.
 const TRY_LIFT: &str = "osd blocklist rm 127.0.0.1:1/1";
 
-pub fn probe(s: &Session) -> Result<Space> {
+/// Monitors that have lost one of their own let nobody sign in for some 15 s. Guests read and write meanwhile.
+const ELECTION: Duration = Duration::from_secs(20);
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// A pool that worked counts as away only when it stays so for longer than an election.
+pub fn probe(rbd: &Rbd) -> Result<Space> {
+    let (worked, mut failed_at) = (rbd.known().works, None);
+    loop {
+        match Session::impatient(rbd).and_then(|s| once(&s)) {
+            Err(PoolError::Away(_)) if worked && failed_at.get_or_insert_with(Instant::now).elapsed() < ELECTION => {
+                std::thread::sleep(PAUSE)
+            }
+            probed => {
+                rbd.known().works = probed.is_ok();
+                return probed;
+            }
+        }
+    }
+}
+
+fn once(s: &Session) -> Result<Space> {
     let recent = s.rbd.known().surveyed.filter(|(at, _)| at.elapsed() < SURVEY_EVERY);
     let space = recent.map_or_else(|| survey(s), |(_, space)| Ok(space))?;
     // Each host has its own, so that one placement group that is down does not take the pool from all. `rbd` does not list it.

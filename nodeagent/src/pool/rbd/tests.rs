@@ -313,3 +313,27 @@ fn an_increment_has_the_discarded_blocks_of_a_clone(real: &Real) {
     fs::write(&raw, wanted).unwrap();
     qemu_img(&["compare", "-f", "raw", "-F", "qcow2"], &[&raw, &increment]);
 }
+
+#[test]
+fn a_pool_works_on_while_its_monitors_elect_and_is_away_without_their_majority() {
+    if !can_run("a_pool_works_on_while_its_monitors_elect_and_is_away_without_their_majority", ceph::missing()) {
+        return;
+    }
+    let ceph = Ceph::start(Options { monitors: 3, ..Options::default() }).unwrap();
+    let (_data, pool) = host_of(&ceph);
+    until("the pool works", || pool.probe().is_ok());
+    let status = || serde_json::from_str::<serde_json::Value>(&ceph.ceph(&["quorum_status"]).ok()?).ok();
+    let kill_leader =
+        || ceph.kill(&format!("mon.{}", status().unwrap()["quorum_leader_name"].as_str().unwrap())).unwrap();
+    kill_leader();
+    thread::scope(|scope| {
+        let are_two = || status().is_some_and(|it| it["quorum"].as_array().is_some_and(|all| all.len() == 2));
+        let election = scope.spawn(move || until("two monitors have a quorum", are_two));
+        while !election.is_finished() {
+            pool.probe().unwrap();
+            thread::sleep(std::time::Duration::from_millis(500));
+        }
+    });
+    kill_leader();
+    until("the pool is away", || matches!(pool.probe(), Err(Away(_))));
+}

@@ -173,14 +173,10 @@ pub(super) fn apart(stock: &Stock) -> Result<String> {
     Ok(format!("0 of {} guests and {} runs of qemu-img; 0 of {files} files", guests.len(), with_files().count()))
 }
 
-pub(super) fn guard(stock: &Stock) -> Result<String> {
-    let watchdog = |file: &str| stock.on(2, &format!("cat /sys/class/watchdog/watchdog0/{file}"));
-    let vm = stock.create(2, "single", &format!("{SECTOR} --recovery exclusive"))?;
-    is_confined(stock, "single")?;
-    stock.says("single", "READY")?;
-    let (chip, seconds) = (watchdog("identity")?, watchdog("timeout")?);
-    ensure!(stock.ask("node show rack2")?["watchdog"] == true && watchdog("state")? == "active", "{chip} is not fed");
-
+/// Cuts rack2 off until its guard has stopped the guest.
+pub(super) fn is_paused_while_cut_off(stock: &Stock, name: &str) -> Result<()> {
+    let show = || stock.ask(&format!("vm show {name}"));
+    let vm = show()?;
     stock.beside("ip link set port2 down")?;
     // The guard stops the process, of which libvirt knows nothing.
     let state = format!("ps -o state= -p $(cat /run/libvirt/qemu/*-{}.pid)", vm["id"].as_str().context("no id")?);
@@ -188,7 +184,18 @@ pub(super) fn guard(stock: &Stock) -> Result<String> {
         until("the guard has stopped the guest", PATIENCE, || Ok((stock.on(2, &state)? == "T").then_some(())));
     stock.beside("ip link set port2 up")?;
     stopped?;
-    until("it runs again", PATIENCE, || Ok((stock.ask("vm show single")?["status"] == "running").then_some(())))?;
+    until("it runs again", PATIENCE, || Ok((show()?["status"] == "running").then_some(())))
+}
+
+pub(super) fn guard(stock: &Stock) -> Result<String> {
+    let watchdog = |file: &str| stock.on(2, &format!("cat /sys/class/watchdog/watchdog0/{file}"));
+    stock.create(2, "single", &format!("{SECTOR} --recovery exclusive"))?;
+    is_confined(stock, "single")?;
+    stock.says("single", "READY")?;
+    let (chip, seconds) = (watchdog("identity")?, watchdog("timeout")?);
+    ensure!(stock.ask("node show rack2")?["watchdog"] == true && watchdog("state")? == "active", "{chip} is not fed");
+
+    is_paused_while_cut_off(stock, "single")?;
     stock.types("single", "c", "count=1")?;
     stock.ask("vm delete single --wait")?;
 

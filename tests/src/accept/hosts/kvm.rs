@@ -79,6 +79,26 @@ pub(super) fn linux(stock: &Stock) -> Result<String> {
     Ok(format!("all of it, with {bits} address bits"))
 }
 
+pub(super) fn linux_warm_and_guarded(stock: &Stock) -> Result<String> {
+    if stock.ask("image show warm").is_err() {
+        stock.here(r#""$tree/image/build.sh" "$PWD/warm""#)?;
+        stock.ask("image import warm --name warm --warm")?;
+    }
+    let options = "--image warm --network it --cpus 1 --memory 128M --disk 1G --recovery exclusive --timeout 15m";
+    stock.create(2, "cold", options)?;
+    // The host has one CPU, which the machine that it freezes needs.
+    stock.ask("vm stop cold --grace 0 --wait")?;
+    let frozen = "sleep 10; find /var/lib/trefoil/agent/warm -name frozen.json ! -path '*/boot/*'";
+    until("rack2 has a frozen machine", 3 * PATIENCE, || Ok(stock.on(2, frozen)?.lines().next().map(drop)))?;
+    stock.create(2, "linux", options)?;
+    is_ready(stock)?;
+    ensure!(stock.log("linux")?.contains("TREFOIL-AWAKE"), "it has booted");
+    stock.types("linux", "word=$((6*7))kept; echo $word\n", "42kept")?;
+    super::confinement::is_paused_while_cut_off(stock, "linux")?;
+    stock.types("linux", "echo $word\n", "42kept")?;
+    Ok("it woke from saved memory, was stopped, and went on".into())
+}
+
 pub(super) fn ceph(stock: &Stock) -> Result<String> {
     let ceph = stock.ceph()?;
     stock.ask(&format!("storage-pool create fast --fsid {} --ceph-pool trefoil --size 99G", ceph.fsid()))?;
