@@ -51,6 +51,9 @@ pub(crate) use stock::stock;
 
 /// A controller has this long to accept a session: it commits an entry for it, which may have to wait for an election.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for a controller that answers heartbeats as the leader. After a failover it has thousands of hellos to work off, and a
+/// host that gave up would come back with a handshake.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pause between rounds over all controllers. An election takes about half a second; a failed round costs one refused
 /// call a controller, so a short pause hurts nobody.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -233,7 +236,13 @@ impl Session {
         if tell.send(frame(hello)).await.is_err() {
             return End::Unreachable("the stream closed at once".into());
         }
-        let mut answers = match timeout(ATTACH_TIMEOUT, client.attach(ReceiverStream::new(told))).await {
+        let leads = self.leader.borrow().is_some_and(|leader| leader.to_string() == endpoint);
+        let patience = if leads { LEADER_TIMEOUT } else { ATTACH_TIMEOUT };
+        let attached = tokio::select! {
+            attached = timeout(patience, client.attach(ReceiverStream::new(told))) => attached,
+            () = self.led_elsewhere(endpoint), if leads => return End::Unreachable("another controller leads".into()),
+        };
+        let mut answers = match attached {
             Err(_) => return End::Unreachable("no answer in time".into()),
             Ok(Err(status)) => return refused(&status),
             Ok(Ok(response)) => response.into_inner(),

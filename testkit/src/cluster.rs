@@ -133,7 +133,10 @@ impl Cluster {
     }
 
     /// Works like `start`, with this share of the machine.
-    pub(crate) async fn start_with(share: Share, root: &Path, options: Options, named: bool) -> anyhow::Result<Self> {
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_with(share: Share, root: &Path, options: Options, named: bool) -> anyhow::Result<Self> {
         let slots = tokio::task::spawn_blocking(move || slots::Slots::take(share)).await??;
         std::fs::create_dir_all(root)?;
         let switch = if options.isolated { Some(Switch::new(options.controllers + options.agents)?) } else { None };

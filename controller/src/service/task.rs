@@ -122,7 +122,8 @@ fn of_vm(state: &State, telemetry: &Telemetry, vm: &Vm) -> Vec<proto::Task> {
             node: node.collect::<Vec<_>>().join(" to "),
             progress: view::vm_progress(state, telemetry, vm),
             reason: model::health::reason_of(state, vm),
-            ..task(state, kind, vm, vm.changed_at)
+            // No row says when a copy or a change of devices began.
+            ..task(state, kind, vm, if Some(kind) == change { vm.changed_at } else { Default::default() })
         }
     };
     [change, copy, devices].into_iter().flatten().map(of_kind).collect()

@@ -135,7 +135,10 @@ fn of_status(state: &State, vm: &Vm) -> Health {
             down(vm, "vm-waiting", "cannot start yet", reason, "It starts by itself when the download has ended.")
         }
         Status::Pending if !reason.is_empty() => {
-            let remedy = "It starts by itself when a host has room. A smaller flavor may fit now.";
+            let remedy = match reason.contains("too few free devices") {
+                true => "It starts by itself when one host has all its devices free.",
+                false => "It starts by itself when a host has room. A smaller flavor may fit now.",
+            };
             down(vm, "vm-waiting", "cannot start yet", reason, remedy)
         }
         Status::Lost => Health::new(Grade::Changing, "its host is back, and has not reported it yet"),

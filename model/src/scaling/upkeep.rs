@@ -96,11 +96,6 @@ impl State {
             _ => None,
         }
     }
-
-    /// Returns the group that made the machine, and will delete it.
-    pub fn scaling_group_of(&self, vm: &Vm) -> Option<&ScalingGroup> {
-        self.owned::<ScalingGroup>(vm.tenant).find(|row| row.members.contains_key(&vm.id))
-    }
 }
 
 /// Chooses a member without protection: one that does not run yet, then one of the fullest subnet, then by the group's rules.

@@ -190,7 +190,7 @@ async fn back_up(
             volumes.back_up_whole(vm, &copied, &desired.disks, &host.pools.local, &job)?
         };
         if backup.parent.is_none() && desired.backup.is_some_and(|it| it.compress) {
-            compression::compress(&backup.file, &backup.parts, &host.pools.local, &job)?;
+            compression::compress(&backup.file, &backup.parts, &host.pools.local, &job);
         }
         let held = host.images.adopt(&backup.file).map_err(|error| fault(FaultKind::Transient, error))?;
         if copied.is_empty()

@@ -218,7 +218,7 @@ impl<'a> Run<'a> {
             }
         };
         if self.job.compress {
-            crate::hypervisor::compression::compress(&file, &Default::default(), local, self.work)?;
+            crate::hypervisor::compression::compress(&file, &Default::default(), local, self.work);
         }
         let held = self.host.images.adopt(&file).map_err(|error| fault(FaultKind::Transient, error))?;
         let (digest, size_bytes, parts) = (held.digest, held.size_bytes, Default::default());

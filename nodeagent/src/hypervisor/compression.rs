@@ -4,22 +4,16 @@ use std::{fs, path::Path};
 
 use model::ImageParts;
 
-use super::{HypervisorError, Result, archive, guest_dir::remove_file};
+use super::archive;
 use crate::{job::Job, pool::local::Local};
 
-/// Replaces a backup by its compressed form. It stays as it is if that fails, finds no room, or saves less than a tenth.
-///
-/// # Errors
-/// When the job was cancelled. The backup is removed then.
-pub fn compress(backup: &Path, parts: &ImageParts, local: &Local, job: &Job) -> Result<()> {
-    let replaced = if local.can_compress() { replace(backup, parts, local, job) } else { Ok(()) };
-    if job.is_cancelled() {
-        return remove_file(backup).and(Err(HypervisorError::Transient("it was cancelled".into())));
-    }
-    if let Err(error) = replaced {
+/// Replaces a backup by its compressed form. It stays as it is if that fails, is cancelled, finds no room, or saves less than a tenth.
+pub fn compress(backup: &Path, parts: &ImageParts, local: &Local, job: &Job) {
+    if local.can_compress()
+        && let Err(error) = replace(backup, parts, local, job)
+    {
         tracing::warn!(backup = %backup.display(), %error, "a backup stays uncompressed");
     }
-    Ok(())
 }
 
 fn replace(backup: &Path, parts: &ImageParts, local: &Local, job: &Job) -> anyhow::Result<()> {
@@ -58,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn each_disk_of_a_backup_shrinks_and_keeps_its_content_unless_there_is_no_room() {
+    fn each_disk_of_a_backup_shrinks_and_keeps_its_content_unless_its_job_ends() {
         let data = tempfile::tempdir().unwrap();
         let [raw, backup, folder, taken] = ["raw", "backup", "parts", "taken"].map(|name| data.path().join(name));
         fs::write(&raw, (0..200_000).map(|line| format!("line {line:010}\n")).collect::<String>()).unwrap();
@@ -73,19 +67,19 @@ mod tests {
             (ImageParts { uefi_variables: true, ..Default::default() }, Local::open(data.path()).unwrap());
         let (before, full) = (fs::read(&backup).unwrap(), job());
         full.keep_reserve(&ImageStore::open(&data.path().join("images"), u64::MAX / 2).unwrap(), "node-1").unwrap_err();
-        compress(&backup, &parts, &local, &full).unwrap();
-        assert!(fs::read(&backup).unwrap() == before);
+        let cancelled = job();
+        cancelled.cancel();
+        for ended in [full, cancelled] {
+            compress(&backup, &parts, &local, &ended);
+            assert!(fs::read(&backup).unwrap() == before);
+        }
 
-        compress(&backup, &parts, &local, &job()).unwrap();
+        compress(&backup, &parts, &local, &job());
         assert!(fs::metadata(&backup).unwrap().len() < before.len() as u64 / 4);
         archive::extract(&backup, "db.qcow2", &taken).unwrap();
         for disk in [&backup, &taken] {
             qemu_img(&["compare", "-q", "-f", "raw", "-F", "qcow2"], [&raw, disk]);
         }
         assert_eq!(archive::read(&backup, archive::VARIABLES, 100).unwrap(), b"variables");
-
-        let cancelled = job();
-        cancelled.cancel();
-        assert!(compress(&backup, &parts, &local, &cancelled).is_err() && !backup.exists());
     }
 }

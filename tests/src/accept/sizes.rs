@@ -72,7 +72,7 @@ pub async fn restart() -> Seen {
     let mut cloud = with_machine(1).await;
     for number in 1..=2 {
         let file = cloud.file("other.raw", &vec![number; 16 * MIB as usize]);
-        cloud.typed(&format!("image import {file} --name other-{number}"));
+        cloud.typed(&format!("image import {file} --format raw --name other-{number}"));
     }
     cloud.typed("vm stop web --wait");
     restart_with(&mut cloud, 0, "simulated_seed", 1).await;
@@ -131,7 +131,8 @@ fn real_disks() -> Seen {
     judged_with_image(r#"cp "$small" image; ln -s "$("${1%/*}/debian.sh" bookworm)" debian"#, |lab| {
         let dir = lab.0.dir();
         lab.ask(&format!("image import {}/debian --name debian", dir.display()));
-        lab.run("vm create big --image debian --memory 256M --cpus 1 --disk 4G --wait; vm stop big --grace 0 --wait");
+        lab.ask("vm create big --image debian --memory 256M --cpus 1 --disk 4G --wait");
+        lab.ask("vm stop big --grace 0 --wait");
         let [plain, compressed] = [0, 1].map(|number| {
             lab.run(&format!("setting set compress-backups {number}; backup create big --wait"));
             lab.ask("backup list")[number]["size_bytes"].as_f64().unwrap()

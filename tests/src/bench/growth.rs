@@ -116,7 +116,7 @@ impl Quantiles {
 /// # Errors
 /// When the cloud does not come up or refuses.
 pub async fn measure(root: &Path, settings: &Settings) -> anyhow::Result<Growth> {
-    let mut cluster = start(root, 3).await?;
+    let mut cluster = start(testkit::cluster::Share::All, root, 3).await?;
     let grown = grow(&mut cluster, root, settings).await;
     cluster.stop().await?;
     grown

@@ -34,9 +34,9 @@ const ROOM: u64 = 2;
 const MACHINE: Capacity = Capacity { vcpus: 1, memory_bytes: 64 << 20, disk_bytes: 1 << 20 };
 
 /// Starts the controllers, and one real agent that stores the image. Its host is too small for any machine.
-pub(super) async fn start(root: &Path, controllers: usize) -> anyhow::Result<Cluster> {
+pub(super) async fn start(share: testkit::cluster::Share, root: &Path, controllers: usize) -> anyhow::Result<Cluster> {
     let options = Options { controllers, agents: 1, offer: Some((1, 1 << 20)), isolated: false, snapshot_every: None };
-    Cluster::start(root, options).await
+    Cluster::start_with(share, root, options, false).await
 }
 
 /// Returns the capacity that each host needs.

@@ -69,37 +69,35 @@ pub fn size(text: &str) -> anyhow::Result<usize> {
 /// # Errors
 /// When a cloud does not come up or refuses, or a list is not complete.
 pub async fn measure(root: &Path, size: usize) -> anyhow::Result<Vec<Scaling>> {
-    let few = figures(&root.join("a"), size).await?;
-    let many = figures(&root.join("b"), FACTOR * size).await?;
-    let compare = |((things, few), many): ((Things, [f64; 3]), [f64; 3])| {
-        let [list_millis, list_bytes, change_millis] = [0, 1, 2].map(|at| [few[at], many[at]]);
-        Scaling { things, count: [size, FACTOR * size], list_millis, list_bytes, change_millis }
-    };
-    Ok(ALL.into_iter().zip(few).zip(many).map(compare).collect())
-}
-
-/// Returns a list's time, its bytes and a change's time, for each of `ALL`.
-async fn figures(root: &Path, size: usize) -> anyhow::Result<Vec<[f64; 3]>> {
-    let tenant = Tenant::new(root, size).await?;
+    let [few, many] = [Tenant::new(&root.join("a"), size).await?, Tenant::new(&root.join("b"), FACTOR * size).await?];
     let mut measured = Vec::new();
     for things in ALL {
-        let list = median_millis(LISTS, async |_| tenant.list(things).await.map(drop)).await?;
-        let bytes = tenant.list(things).await? as f64;
-        let change = median_millis(CHANGES, async |time| tenant.add(things, size + time).await).await?;
-        measured.push([list, bytes, change]);
+        let list_millis = median_millis([&few, &many], LISTS, async |it, _| it.list(things).await.map(drop)).await?;
+        let list_bytes = [few.list(things).await? as f64, many.list(things).await? as f64];
+        let change_millis =
+            median_millis([&few, &many], CHANGES, async |it, time| it.add(things, it.size + time).await).await?;
+        measured.push(Scaling { things, count: [few.size, many.size], list_millis, list_bytes, change_millis });
     }
-    tenant.cluster.stop().await?;
+    few.cluster.stop().await?;
+    many.cluster.stop().await?;
     Ok(measured)
 }
 
-async fn median_millis(times: usize, call: impl AsyncFn(usize) -> anyhow::Result<()>) -> anyhow::Result<f64> {
-    let mut taken = Vec::new();
+/// The tenants take turns, so that background load affects both.
+async fn median_millis(
+    tenants: [&Tenant; 2],
+    times: usize,
+    call: impl AsyncFn(&Tenant, usize) -> anyhow::Result<()>,
+) -> anyhow::Result<[f64; 2]> {
+    let mut taken = [Vec::new(), Vec::new()];
     for time in 0..times {
-        let began = Instant::now();
-        call(time).await?;
-        taken.push(began.elapsed());
+        for (tenant, taken) in tenants.iter().zip(&mut taken) {
+            let began = Instant::now();
+            call(tenant, time).await?;
+            taken.push(began.elapsed());
+        }
     }
-    Ok(taken.select_nth_unstable(times / 2).1.as_secs_f64() * 1000.0)
+    Ok(taken.map(|mut taken| taken.select_nth_unstable(times / 2).1.as_secs_f64() * 1000.0))
 }
 
 /// Reads all pages of a list. Returns the sum of `count` over the pages, and their bytes.
@@ -121,7 +119,7 @@ macro_rules! pages {
 
 impl Tenant {
     async fn new(root: &Path, size: usize) -> anyhow::Result<Self> {
-        let cluster = populate::start(root, 1).await?;
+        let cluster = populate::start(testkit::cluster::Share::One, root, 1).await?;
         let (client, hosts) = (cluster.client()?, size.div_ceil(MACHINES_OF_A_HOST));
         populate::prepare(&cluster, root, size + CHANGES)?;
         populate::command(&cluster, &["setting", "set", TENANT_VOLUMES, "1000000"])?;

@@ -86,7 +86,13 @@ impl State {
             return Ok(Reply::Done);
         }
         if vm.is_moving() {
-            let why = format!("it was not done within {late} s");
+            let why = match self.knows(crate::level::SIZES) {
+                true => format!(
+                    "it was not done within {late} s, and made no progress for '{}'",
+                    crate::setting::MIGRATE_DEADLINE
+                ),
+                false => format!("it was not done within {late} s"),
+            };
             self.fail_move(m.now, &mut vm, &why);
             self.put_vm(vm);
             return Ok(Reply::Done);

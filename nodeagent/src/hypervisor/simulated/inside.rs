@@ -43,15 +43,6 @@ impl Simulated {
         self.change(vm, |guest| turn(guest, Power::On, Power::Asleep))
     }
 
-    /// Simulates that the host's disk is full for this guest, or has space again if `full` is false.
-    ///
-    /// # Errors
-    /// When there is no such guest.
-    pub fn fill_disk(&self, vm: VmId, full: bool) -> Result<()> {
-        let (from, to) = if full { (Power::On, Power::Stalled) } else { (Power::Stalled, Power::Suspended) };
-        self.change(vm, |guest| turn(guest, from, to))
-    }
-
     /// The guest ejects all volumes but its root.
     ///
     /// # Errors

@@ -36,7 +36,7 @@ use tonic::Request;
 use super::permit::Permit;
 
 /// Limits and pauses of a session, as an agent has them.
-const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 const FRAMES_UNDER_WAY: usize = 4;
@@ -199,7 +199,7 @@ impl Host {
         }
         tell.send(Frame { body: encode(&hello).into() }).await.ok()?;
         let call = Request::new(ReceiverStream::new(told));
-        let attached = timeout(ATTACH_TIMEOUT, client.attach(call)).await;
+        let attached = timeout(LEADER_TIMEOUT, client.attach(call)).await;
         if !matches!(attached, Ok(Err(_))) {
             self.standby.forget(endpoint);
         }
