@@ -135,7 +135,15 @@ impl State {
             check::disk_limit(DiskLimit { operations: value, bytes: 0 })?;
         }
         self.settings.put(name.into(), value);
-        if [setting::NIC_RATE, setting::CONNECTION_LIMIT, setting::DISK_IOPS, setting::DISK_BANDWIDTH].contains(&name) {
+        if [
+            setting::NIC_RATE,
+            setting::CONNECTION_LIMIT,
+            setting::DISK_IOPS,
+            setting::DISK_BANDWIDTH,
+            setting::COMPRESS_BACKUPS,
+        ]
+        .contains(&name)
+        {
             self.renumber_all();
         }
         if name == setting::BILL_DISK {

@@ -63,6 +63,10 @@ impl State {
                 let networks: Vec<_> = self.networks.iter().map(|(id, _)| *id).collect();
                 self.wake_members(&networks);
             }
+            if (now + 1..=to).contains(&crate::level::SIZES) {
+                // Hosts write overlays and backups in other forms.
+                self.renumber_all();
+            }
         }
         Ok(Reply::Done)
     }
