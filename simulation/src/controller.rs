@@ -298,13 +298,14 @@ impl Controller {
         let Some(round) = &mut self.round else {
             if now >= self.next_round {
                 let leads = around.quorum.leader == number && Some(around.quorum.term) == self.leads;
-                let polled_at = now + around.dice.delay(30, 2000, 15);
+                let stalls = if around.wires.has_steady_quorum { 0 } else { 15 };
+                let polled_at = now + around.dice.delay(30, 2000, stalls);
                 self.round = Some(Round {
                     asked: self.clock.at(now),
                     index: leads.then_some(around.quorum.last()),
                     polled_at,
                     polled: false,
-                    answered_at: polled_at + around.dice.delay(30, 2000, 15),
+                    answered_at: polled_at + around.dice.delay(30, 2000, stalls),
                     given_up_at: now + PROPOSE_DEADLINE,
                 });
             }

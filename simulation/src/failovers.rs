@@ -24,6 +24,7 @@ impl Failovers {
         calm::heal(&mut cloud);
         calm::settle(&mut cloud);
         cloud.around.wires.transfer_nanos = TRANSFER;
+        cloud.around.wires.has_steady_quorum = true;
         Self(cloud)
     }
 

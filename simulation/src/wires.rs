@@ -95,6 +95,8 @@ pub struct Wires {
     pub late_permille: u64,
     /// Delay of each session's first assignment, as for a host with many machines or at a busy leader.
     pub transfer_nanos: u64,
+    /// No round of the quorum stalls. Two stalls beside an election outlast a lease, and guards must then stop their guests.
+    pub has_steady_quorum: bool,
     packets: BTreeMap<(u64, u64), (Place, Packet)>,
     streams: BTreeMap<u64, Stream>,
     sent: u64,
