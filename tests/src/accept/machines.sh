@@ -25,12 +25,18 @@ await() {
   done
 }
 guest() { t vm console "$1" <<<"$2" >/dev/null 2>&1; }
+host_of() { field 'it["node"][-1]' vm show "$1"; }
+boots() { for i in 1 2 3; do on $i 'cat /proc/sys/kernel/random/boot_id'; done; }
+is_well() { says 'nothing stands in the way' t node update --all --dry-run && says '^16 pgs: 16 active.clean;' on 1 'ceph pg stat'; }
+is_mailed() { says "$1" python3 -m quopri -d "$dir/mail"; }
+receive_mail() { ip netns exec "$switch" /usr/bin/python3 -u -m aiosmtpd -n -l 192.0.2.254:2525 >"$dir/mail" & }
 
+# Installs the packages of this tree, or of the tree $packaged.
 install_packages() {
   local i
   machines up
   ip -n "$switch" address add 192.0.2.254/24 dev br0
-  "$tree/packaging/debian/build" "$dir/packages"
+  "${packaged:-$tree}/packaging/debian/build" "$dir/packages"
   for i in 1 2 3; do
     cp "$dir"/packages/*.deb "$here/unattended/ceph.sh" "$dir/$i/root/root"
     on $i "$(manual install.md install-packages)"

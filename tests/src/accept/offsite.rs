@@ -30,6 +30,11 @@ pub fn lines() -> Vec<Line> {
             || site_loss(|_| {}).map(seen).boxed_local(),
         ),
         line(
+            "one cloud through an upgrade, a power cut, an update and the loss of its site",
+            "a guest's numbered records and the bill are right after each step",
+            || life().map(seen).boxed_local(),
+        ),
+        line(
             "upload and restore of 2 GiB, beside zstd, age and curl in a pipe",
             "at most 1.5 times as long; 256 MiB of memory, also at 20 GiB; 1.02 times the bytes",
             || speed().map(seen).boxed_local(),
@@ -45,18 +50,14 @@ fn bash(folder: &Path, script: &str) -> Result<String> {
     finish(script, &Command::new("bash").args(["-eo", "pipefail", "-c", script]).current_dir(folder).output()?)
 }
 
-/// `tell` gets each step of the story.
-pub async fn site_loss(tell: impl Fn(&str)) -> Result<Seen> {
-    if let Some(why) = vault::missing() {
-        return Ok(Seen::Skipped(why));
-    }
-    let (vault, safe) = (Vault::start()?, tempfile::tempdir()?);
+/// Runs a script in the folder `safe`. What it tells last is what was seen.
+fn story(script: &str, vault: &Vault, safe: &Path, tell: impl Fn(&str)) -> Result<Seen> {
     let (output, input) = std::io::pipe()?;
-    let mut story = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/src/accept/offsite/site-loss.sh"))
+    let mut story = Command::new(format!("{}/src/accept/offsite/{script}", env!("CARGO_MANIFEST_DIR")))
         .arg(vault.address.port().to_string())
         .env("TREFOIL_BIN", binary()?)
         .env("NETRC_LINE", NETRC)
-        .current_dir(&safe)
+        .current_dir(safe)
         .stdout(input.try_clone()?)
         .stderr(input)
         .spawn()?;
@@ -64,10 +65,29 @@ pub async fn site_loss(tell: impl Fn(&str)) -> Result<Seen> {
     let said: Vec<String> = lines.inspect(|line| line.strip_prefix("== ").into_iter().for_each(&tell)).collect();
     let last = said.iter().rev().find_map(|line| line.strip_prefix("== ")).unwrap_or_default();
     match story.wait()?.code() {
-        Some(0) => {}
-        Some(3) => return Ok(Seen::Skipped(said.join("; "))),
+        Some(0) => Ok(Seen::Reached(last.into())),
+        Some(3) => Ok(Seen::Skipped(said.join("; "))),
         _ => anyhow::bail!("{}", said[said.len().saturating_sub(25)..].join("\n")),
     }
+}
+
+async fn life() -> Result<Seen> {
+    match vault::missing() {
+        Some(why) => Ok(Seen::Skipped(why)),
+        None => story("life.sh", &Vault::start()?, tempfile::tempdir()?.path(), |step| eprintln!("{step}")),
+    }
+}
+
+/// `tell` gets each step of the story.
+pub async fn site_loss(tell: impl Fn(&str)) -> Result<Seen> {
+    if let Some(why) = vault::missing() {
+        return Ok(Seen::Skipped(why));
+    }
+    let (vault, safe) = (Vault::start()?, tempfile::tempdir()?);
+    let last = match story("site-loss.sh", &vault, safe.path(), &tell)? {
+        Seen::Reached(last) => last,
+        other => return Ok(other),
+    };
     vault.copy_to(safe.path()).await?;
     ensure!(
         bash(safe.path(), "{ find . | grep acme; grep -rl marker-of-acme .; } || true")?.is_empty(),

@@ -2,25 +2,10 @@
 # Installs a cloud with Ceph on three machines, deletes them, and restores it on three empty ones, by the manual.
 #   site-loss.sh PORT    of an S3 server on loopback, with the bucket `vault`; $NETRC_LINE has its keys
 # Lines that begin with `==` tell the story, and the last says what was seen. Status 3: skipped.
-# shellcheck source=tests/src/accept/machines.sh
-. "$(dirname "$0")/../machines.sh"
-port=$1 marker=marker-of-acme safe=$PWD
+# shellcheck source=tests/src/accept/offsite/site.sh
+. "$(dirname "$0")/site.sh"
+marker='marker-of-acme'
 
-tell() { echo "== $*"; }
-by_manual() { on 1 "$(manual offsite.md "$1" | sed 's,https://s3.example.org,http://192.0.2.254:9000,')"; }
-reach_the_bucket() {
-  ip netns exec "$switch" socat TCP-LISTEN:9000,bind=192.0.2.254,fork EXEC:"nsenter --net=/proc/$$/ns/net socat - TCP\:127.0.0.1\:$port" &
-  echo "$NETRC_LINE" >"$dir/1/root/root/netrc"
-  cp "$safe/recovery.key" "$dir/1/root/root"
-}
-# Runs a command in a guest, and prints its output as one line.
-inside() {
-  local mark=said$RANDOM
-  await says TREFOIL-READY t vm console "$1" --log
-  guest "$1" "echo $mark'='\$($2; sync)."
-  await says "$mark=" t vm console "$1" --log
-  t vm console "$1" --log | sed -n "s/.*$mark=\(.*\)\..*/\1/p"
-}
 words() {
   inside web 'cat /first /word; head -n 1 /dev/vdc'
   inside db 'cat /word; head -n 1 /dev/vdc'
@@ -31,7 +16,6 @@ records() {
   t invoice list --output json
   TREFOIL_TOKEN=$token t network list | cut -c 1-30
 }
-shop_answers() { says '^ok' ip netns exec "$switch" curl -sm 3 --noproxy '*' 192.0.2.100; }
 
 tell 'Three machines are installed, with Ceph on them'
 install_cloud
@@ -83,11 +67,7 @@ tell 'Three empty machines get the packages, and one command each'
 install_packages
 reach_the_bucket
 began=$SECONDS
-join=$(by_manual offsite-restore | grep '^trefoil setup --join')
-for i in 2 3; do on $i "$join"; done
-cp "$dir/3/root/etc/trefoil/client.toml" "$dir"
-by_manual offsite-map
-by_manual offsite-settle | sed 's/^/==   /'
+restore_site
 took=$((SECONDS - began))
 diff <(echo "$before") <(words; records)
 await shop_answers

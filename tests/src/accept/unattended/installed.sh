@@ -5,11 +5,6 @@
 # shellcheck source=tests/src/accept/machines.sh
 . "$(dirname "$0")/../machines.sh"
 
-host_of() { field 'it["node"][-1]' vm show "$1"; }
-boots() { for i in 1 2 3; do on $i 'cat /proc/sys/kernel/random/boot_id'; done; }
-is_well() { says 'nothing stands in the way' t node update --all --dry-run && says '^16 pgs: 16 active.clean;' on 1 'ceph pg stat'; }
-is_mailed() { says "$1" python3 -m quopri -d "$dir/mail"; }
-
 # Prints the writer's longest write since the last call. A guest that has restarted has none.
 longest() {
   local mark=longest$RANDOM
@@ -152,7 +147,7 @@ load() {
 }
 
 [ -e "$dir/installed" ] || install_all
-ip netns exec "$switch" /usr/bin/python3 -u -m aiosmtpd -n -l 192.0.2.254:2525 >"$dir/mail" &
+receive_mail
 await is_well
 case $1 in
   update) update ;;
