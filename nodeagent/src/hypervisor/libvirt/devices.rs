@@ -72,7 +72,9 @@ impl GuestDevices for Libvirt {
         let local = Local { runs_as, discs, ..Local::default() };
         let element = local_xml(&xml[found.element], &local)?;
         let flags = LIVE | sys::VIR_DOMAIN_DEVICE_MODIFY_FORCE;
-        domain.call("changing a disc of", |d| d.update_device_flags(&element, flags))?;
+        let change = || domain.call("changing a disc of", |d| d.update_device_flags(&element, flags));
+        // A guest that boots may close the tray again before libvirt has taken the disc out.
+        change().or_else(|error| if error.to_string().contains("is not open") { change() } else { Err(error) })?;
         keep_discs(&folder, &domain.disks()?.into_iter().filter_map(|disk| disk.file).collect::<Vec<_>>())
     }
 }
