@@ -51,6 +51,7 @@ impl Session {
                 }
             }
             // Wait for room in the channel before taking a turn, so that a slow reader does not hold up others.
+            let checking = checking.filter(|_| down.capacity() >= 2);
             let Ok(room) = down.reserve_many(2).await else { return "the agent hung up".into() };
             let turn = self.core.turns.acquire().await;
             // Thousands of sessions may wait for their turn, and their hosts must look for the next leader at once.
