@@ -28,7 +28,7 @@ help:
 	@echo 'make test-long  what takes longer: guests that boot, drills, more faults, and three machines with systemd, installed by the manual (root)'
 	@echo '              (PART=seeds|properties|jepsen|distance|bucket|growths|drills|hypervisor|guests|everyday|volumes|debian12|debian13|tutorial|demo|installation|format0|packets|upgrade)'
 	@echo 'make qualify  all long suites in pieces, on a copy of the last commit; writes docs/measured/verdicts.md, and goes on where it ended (root)'
-	@echo "              (MINUTES=60 ONLY='part of a command|another' COMMIT=an earlier one)"
+	@echo "              (MINUTES=60 ONLY='part of a command|another' COMMIT=an earlier one SINCE=the first commit whose verdicts count)"
 	@echo 'make fuzz     a coverage-guided fuzzer on each of our parsers (TIME=seconds ONLY=name)'
 	@echo 'make simulate  a cloud from each of SEEDS seeds, under faults, beginning with FROM; or the story of one SEED'
 	@echo 'make scale    what a machine costs the quorum as the cloud grows, up to a million of them; MACHINES=1000,10000 for less'
@@ -162,7 +162,7 @@ jepsen-selftest:
 
 qualify:
 	@scripts/deps build
-	@scripts/qualify --minutes "$$MINUTES" --only "$$ONLY" --commit "$$COMMIT"
+	@scripts/qualify --minutes "$$MINUTES" --only "$$ONLY" --commit "$$COMMIT" --since "$$SINCE"
 
 # Prints each piece of `make qualify`: the arguments of make, with tabs between them. Each suite lists its own.
 LISTERS := upgrade demo accept selftest sabotage

@@ -70,6 +70,12 @@ impl Project {
         (status, ran.lines().map(str::to_owned).collect())
     }
 
+    /// Waits until the third piece hangs, and returns its process id.
+    fn hanging(&self) -> String {
+        let pid = || Ok(fs::read_to_string(self.path("pid")).ok().filter(|pid| pid.ends_with('\n')));
+        until("the third piece runs", Duration::from_secs(60), pid).unwrap()
+    }
+
     fn page(&self) -> String {
         fs::read_to_string(self.path("clone/docs/measured/verdicts.md")).unwrap()
     }
@@ -84,9 +90,7 @@ fn a_kill_loses_one_piece_and_another_machine_goes_on() {
     let project = Project::new();
     project.write("hang", "");
     let mut runner = project.command().spawn().unwrap();
-    let pid = || Ok(fs::read_to_string(project.path("pid")).ok().filter(|pid| pid.ends_with('\n')));
-    let pid = until("the third piece runs", Duration::from_secs(60), pid).unwrap();
-    assert_eq!(project.command().status().unwrap().code(), Some(2), "a second runner is refused");
+    let pid = project.hanging();
     runner.kill().unwrap();
     runner.wait().unwrap();
     let has_ended =
@@ -135,4 +139,35 @@ fn skipped_and_unknown_are_not_green_and_a_later_pass_says_so() {
     assert_eq!(project.qualify(&["--only", "no such piece"]).0, 2);
     project.write("clone/docs/measured/verdicts.md", "all is well");
     assert_eq!(project.qualify(&["--check"]).0, 2);
+}
+
+#[test]
+fn two_runners_share_the_pieces_and_the_record_of_one_commit() {
+    let project = Project::new();
+    project.write("hang", "");
+    let mut runner = project.command().args(["--only", "third"]).spawn().unwrap();
+    let pid = project.hanging();
+    let (status, ran) = project.qualify(&[]);
+    assert_eq!((status, names(&ran)), (2, vec!["third", "first", "sec'ond | x"]));
+    project.write("clone/bug", "");
+    project.commit();
+    assert_eq!(project.qualify(&[]), (2, vec![]), "the copy stays at its commit");
+
+    assert!(Command::new("sh").args(["-c", &format!("kill {pid}")]).status().unwrap().success());
+    runner.wait().unwrap();
+    assert!(project.page().contains("| `make jepsen` | 2 | 0 | 0 | 1 | 0 |"), "{}", project.page());
+}
+
+#[test]
+fn a_round_goes_on_after_a_fix() {
+    let project = Project::new();
+    project.write("clone/bug", "");
+    project.commit();
+    assert_eq!(project.qualify(&[]).0, 1);
+    project.git("rm -q bug");
+    project.commit();
+    let (status, ran) = project.qualify(&["--since", "HEAD~"]);
+    assert_eq!((status, names(&ran)), (0, vec!["first"]));
+    assert_eq!(project.qualify(&["--since", "HEAD", "--commit", "HEAD~"]), (2, vec![]));
+    assert_eq!(project.qualify(&["--since", "HEAD"]).1.len(), 2, "earlier passes do not count");
 }
