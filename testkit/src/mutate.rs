@@ -2,6 +2,7 @@
 //! is in the build folder. The work tree itself is never touched.
 
 use std::{
+    collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
     process::{Command, Output},
@@ -36,45 +37,43 @@ pub fn read_list<T: DeserializeOwned>(file: &str) -> Result<T> {
     Ok(toml::from_str(&fs::read_to_string(work_tree()?.join(file))?)?)
 }
 
-/// The copy of the work tree.
-pub struct Tree(PathBuf);
+/// A copy of the work tree. One process has it at a time.
+pub struct Tree {
+    path: PathBuf,
+    _lock: fs::File,
+}
 
 impl Tree {
-    /// Makes the copy, or brings the one of an earlier run up to date.
+    /// Takes the copy of this name, and waits while another process has it. [`Self::patch`] fills it.
     ///
     /// # Errors
-    /// When git or the disk fails.
-    pub fn copy() -> Result<Self> {
+    /// When the disk fails.
+    pub fn open(name: &str) -> Result<Self> {
         let root = work_tree()?;
-        let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from);
-        let tree = Self(target.join("sabotage/tree"));
-        tree.restore()?;
-        Ok(tree)
+        let folder = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from).join(name);
+        fs::create_dir_all(&folder)?;
+        let lock = fs::File::open(&folder)?;
+        lock.lock()?;
+        Ok(Self { path: folder.join("tree"), _lock: lock })
     }
 
-    /// Makes the copy equal to the work tree, which undoes every patch.
+    /// Makes the copy equal to the work tree with these patches. Each applies to what the earlier ones have left.
     ///
     /// # Errors
-    /// When git or the disk fails.
-    pub fn restore(&self) -> Result<()> {
-        copy_files(work_tree()?, &self.0)
-    }
-
-    /// Returns the path of the file that a patch changes.
-    pub fn file_of(&self, patch: &Patch) -> PathBuf {
-        self.0.join(&patch.file)
-    }
-
-    /// Applies a patch to what earlier ones have left.
-    ///
-    /// # Errors
-    /// When its text is in no place or in several, or the disk fails.
-    pub fn apply(&self, patch: &Patch) -> Result<()> {
-        let file = self.file_of(patch);
-        let text = fs::read_to_string(&file).with_context(|| file.display().to_string())?;
-        let places = text.matches(&patch.from).count();
-        ensure!(places == 1, "what it replaces is in {} {places} times", file.display());
-        Ok(fs::write(file, text.replace(&patch.from, &patch.to))?)
+    /// When a patch's text is in no place or in several, or git or the disk fails.
+    pub fn patch(&self, patches: &[Patch]) -> Result<()> {
+        let root = work_tree()?;
+        let mut patched = BTreeMap::new();
+        for Patch { file, from, to } in patches {
+            let text = match patched.remove(file.as_str()) {
+                Some(text) => text,
+                None => fs::read_to_string(root.join(file)).with_context(|| file.clone())?,
+            };
+            let places = text.matches(from).count();
+            ensure!(places == 1, "{file} has this {places} times: {from}");
+            patched.insert(file.as_str(), text.replace(from, to));
+        }
+        copy_files(root, &self.path, patched)
     }
 
     /// Runs cargo in the copy.
@@ -83,7 +82,7 @@ impl Tree {
     /// When it does not run.
     pub fn cargo(&self, arguments: &[&str], release: bool) -> Result<Output> {
         let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        command.args(arguments).arg("--locked").current_dir(&self.0).env("CARGO_TARGET_DIR", self.build_folder());
+        command.args(arguments).arg("--locked").current_dir(&self.path).env("CARGO_TARGET_DIR", self.build_folder());
         if release {
             command.arg("--release");
         }
@@ -95,7 +94,7 @@ impl Tree {
     /// # Errors
     /// When it does not compile.
     pub fn build_program(&self, what: &str, release: bool) -> Result<PathBuf> {
-        let built = self.cargo(&["build", "-p", "trefoil", "--bin", "trefoil", "--quiet"], release)?;
+        let built = self.cargo(&["build", "--workspace", "--bin", "trefoil", "--quiet"], release)?;
         ensure!(built.status.success(), "{what} does not compile: {}", last_error(&built.stderr));
         Ok(self.build_folder().join(if release { "release" } else { "debug" }).join("trefoil"))
     }
@@ -103,13 +102,13 @@ impl Tree {
     /// Returns the copy's own build folder. In a shared one, cargo would treat the tree and its copy as the same
     /// packages, and mix up their artifacts.
     fn build_folder(&self) -> PathBuf {
-        self.0.with_file_name("target")
+        self.path.with_file_name("target")
     }
 }
 
-/// Copies all files that git tracks or does not ignore, as they are now. Unchanged files stay untouched, so that little
-/// is rebuilt.
-fn copy_files(root: &Path, tree: &Path) -> Result<()> {
+/// Copies all files that git tracks or does not ignore, or writes their patched text. Unchanged files stay untouched,
+/// so that little is rebuilt.
+fn copy_files(root: &Path, tree: &Path, mut patched: BTreeMap<&str, String>) -> Result<()> {
     let listed = Command::new("git").args(["ls-files", "-co", "--exclude-standard"]).current_dir(root).output()?;
     if !listed.status.success() {
         bail!("git cannot list the tree: {}", String::from_utf8_lossy(&listed.stderr));
@@ -117,11 +116,12 @@ fn copy_files(root: &Path, tree: &Path) -> Result<()> {
     let list = String::from_utf8(listed.stdout)?;
     let list_path = tree.join("copied-files");
     let earlier = fs::read_to_string(&list_path).unwrap_or_default();
-    if tree.exists() && !earlier.lines().all(|name| root.join(name).exists()) {
-        fs::remove_dir_all(tree)?;
+    for gone in earlier.lines().filter(|name| !root.join(name).exists() && tree.join(name).exists()) {
+        fs::remove_file(tree.join(gone))?;
     }
     for name in list.lines().filter(|name| root.join(name).is_file()) {
-        let (from, to) = (fs::read(root.join(name))?, tree.join(name));
+        let from = patched.remove(name).map_or_else(|| fs::read(root.join(name)), |text| Ok(text.into_bytes()))?;
+        let to = tree.join(name);
         if fs::read(&to).is_ok_and(|there| there == from) {
             continue;
         }

@@ -3,9 +3,9 @@
 //!
 //! The work tree is never touched: everything happens in a copy beside the build folder.
 
-use std::{fs, process::ExitCode, time::Instant};
+use std::{process::ExitCode, time::Instant};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use clap::Parser;
 use serde::Deserialize;
 use testkit::mutate::{Patch, Tree, last_error, read_list};
@@ -64,7 +64,7 @@ fn run(arguments: &Arguments) -> Result<bool> {
         list.sabotage.iter().for_each(|sabotage| println!("sabotage\tONLY={}", sabotage.name));
         return Ok(true);
     }
-    let tree = Tree::copy()?;
+    let tree = Tree::open("sabotage")?;
     let (mut caught, mut others) = (0, 0);
     for sabotage in &list.sabotage {
         if arguments.only.as_ref().is_some_and(|only| !sabotage.name.contains(only.as_str())) {
@@ -90,14 +90,10 @@ fn run(arguments: &Arguments) -> Result<bool> {
 }
 
 fn judge(tree: &Tree, sabotage: &Sabotage, release: bool) -> Result<Verdict> {
-    let path = tree.file_of(&sabotage.patch);
-    let sound = fs::read_to_string(&path).with_context(|| sabotage.patch.file.clone())?;
-    if let Err(why) = tree.apply(&sabotage.patch) {
-        return Ok(Verdict::Void(format!("{why:#}")));
+    match tree.patch(std::slice::from_ref(&sabotage.patch)) {
+        Ok(()) => notice(tree, &sabotage.caught_by, release),
+        Err(why) => Ok(Verdict::Void(format!("{why:#}"))),
     }
-    let verdict = notice(tree, &sabotage.caught_by, release);
-    fs::write(&path, sound)?;
-    verdict
 }
 
 fn notice(tree: &Tree, test: &str, release: bool) -> Result<Verdict> {

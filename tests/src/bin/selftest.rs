@@ -77,11 +77,7 @@ fn run(arguments: &Arguments) -> Result<bool> {
         list.bug.iter().for_each(|bug| println!("jepsen-selftest\tONLY={}", bug.name));
         return Ok(true);
     }
-    let tree = Tree::copy()?;
-    let built = build(&tree, &list, arguments.release);
-    // Restore the copy of the source tree, whatever the outcome of the run.
-    tree.restore()?;
-    let binary = built?;
+    let binary = build(&list, arguments.release)?;
 
     let wanted = |bug: &&Bug| arguments.only.as_ref().is_none_or(|only| bug.name.contains(only.as_str()));
     let mut sound = BTreeSet::new();
@@ -117,15 +113,17 @@ fn run(arguments: &Arguments) -> Result<bool> {
 }
 
 /// Builds the command line program with all bugs in it.
-fn build(tree: &Tree, list: &Bugs, release: bool) -> Result<PathBuf> {
+fn build(list: &Bugs, release: bool) -> Result<PathBuf> {
+    let mut patches = Vec::new();
     for bug in &list.bug {
         let switch = format!("std::env::var_os(\"{VARIABLE}\").is_some_and(|bug| bug == \"{}\")", bug.name);
         for place in &bug.place {
             ensure!(place.to.contains(SWITCH), "'{}' has a place without {SWITCH}: it would always be there", bug.name);
-            let patch = Patch { to: place.to.replace(SWITCH, &switch), ..place.clone() };
-            tree.apply(&patch).with_context(|| bug.name.clone())?;
+            patches.push(Patch { to: place.to.replace(SWITCH, &switch), ..place.clone() });
         }
     }
+    let tree = Tree::open("selftest")?;
+    tree.patch(&patches)?;
     tree.build_program("the program with the bugs", release)
 }
 

@@ -158,13 +158,10 @@ fn released(commit: &str, this: &Path) -> Result<PathBuf> {
 /// Builds this version with the changes of `tests/later-version.toml`, in a copy of the tree.
 fn later() -> Result<PathBuf> {
     let later: Later = read_list("tests/later-version.toml")?;
-    let tree = Tree::copy()?;
-    later.place.iter().try_for_each(|patch| tree.apply(patch))?;
+    let tree = Tree::open("later")?;
+    tree.patch(&later.place)?;
     println!("building the later version");
-    let built = tree.build_program("the later version", false);
-    // Restore the copy of the source tree, whatever the outcome of the build.
-    tree.restore()?;
-    built
+    tree.build_program("the later version", false)
 }
 
 fn under_jepsen(from: &Path, to: &Path, arguments: &Arguments) -> Result<Outcome> {
