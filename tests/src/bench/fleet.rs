@@ -122,17 +122,22 @@ impl Fleet {
         until("every host has its assignment again", patience, LOOK_AGAIN, async || all()).await
     }
 
-    /// Waits until every host's permit is in force. Returns how many have lapsed since the last call.
+    /// Waits until every host's permit is in force. Returns how many have lapsed since the last call: of all hosts, and of those
+    /// that beat as often as agents.
     ///
     /// # Errors
     /// When they are not within the patience.
-    pub async fn lapses(&self, patience: Duration) -> anyhow::Result<u64> {
+    pub async fn lapses(&self, patience: Duration) -> anyhow::Result<(u64, u64)> {
         self.ears.iter().for_each(|ear| ear.keeps_permits.store(true, Relaxed));
-        let mut lapsed = 0;
+        let (mut lapsed, hosts) = ((0, 0), self.hosts.len());
+        let at_full_rate = |place| CALM * hosts as u64 <= CALM_TOGETHER || beats::inspects(place, hosts);
         let all_in_force = async || {
             let permits: Vec<_> =
                 self.hosts.iter().filter_map(|host| Some(host.permit.lock().ok()?.take_lapses())).collect();
-            lapsed += permits.iter().map(|(lapses, _)| lapses).sum::<u64>();
+            for (place, (lapses, _)) in permits.iter().enumerate() {
+                lapsed.0 += lapses;
+                lapsed.1 += lapses * u64::from(at_full_rate(place));
+            }
             permits.iter().all(|(_, is_in_force)| *is_in_force)
         };
         until("every host's permit is in force", patience, LOOK_AGAIN, all_in_force).await?;

@@ -76,15 +76,20 @@ pub struct Failover {
     pub leased: f64,
     /// Permits that ended meanwhile. Each would have paused a host's exclusive guests.
     pub lapses: u64,
+    /// The part of them at hosts that beat as often as agents. Of more than 2,000 hosts, only 200 do.
+    pub lapses_at_full_rate: u64,
 }
 
 impl fmt::Display for Failover {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { write_millis: write, sessions_seconds: session, assignments_seconds: assigned, leased, lapses } =
-            self;
+        let Self { write_millis: write, sessions_seconds: session, assignments_seconds: assigned, leased, .. } = self;
         write!(out, "leader killed: next write {write:.0} ms, last host in session {session:.1} s")?;
         write!(out, ", with its assignment {assigned:.1} s; {:.0} % of beats got a lease", 100.0 * leased)?;
-        write!(out, ", {lapses} permits lapsed")
+        write!(
+            out,
+            ", {} permits lapsed, {} of them at an agent's rate of beats",
+            self.lapses, self.lapses_at_full_rate
+        )
     }
 }
 
@@ -273,11 +278,6 @@ async fn fail_over(cluster: &mut Cluster, fleet: &Fleet) -> anyhow::Result<Failo
         let caught_up = async || applied_by(cluster, controller).await.is_ok_and(|index| index >= reached);
         until("all members are where the leader was", 4 * PATIENCE, LOOK_AGAIN, caught_up).await?;
     }
-    Ok(Failover {
-        write_millis,
-        sessions_seconds,
-        assignments_seconds,
-        leased,
-        lapses: fleet.lapses(4 * PATIENCE).await?,
-    })
+    let (lapses, lapses_at_full_rate) = fleet.lapses(4 * PATIENCE).await?;
+    Ok(Failover { write_millis, sessions_seconds, assignments_seconds, leased, lapses, lapses_at_full_rate })
 }

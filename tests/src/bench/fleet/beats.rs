@@ -16,7 +16,7 @@ use model::{
     telemetry::{CardUse, Metric, NodeStatus, SAMPLE_MILLIS, Sample, Unit, Values},
 };
 
-use super::{host::Host, permit::boottime_nanos};
+use super::{CALM, host::Host, permit::boottime_nanos};
 
 /// Beats are sent in bursts this far apart; on a real network they come evenly, which costs more wake-ups.
 const BURST: Duration = Duration::from_millis(2);
@@ -25,8 +25,29 @@ const STATUS_EVERY: u64 = 10;
 /// A host measures its machines once in this many heartbeats.
 const SAMPLES_EVERY: u64 = 20;
 
-/// At most this many hosts inspect their answers closely.
+/// At most this many hosts inspect their answers closely. They never beat less often than agents.
 const INSPECTING: usize = 200;
+
+pub fn inspects(place: usize, hosts: usize) -> bool {
+    place.is_multiple_of(hosts.div_ceil(INSPECTING))
+}
+
+/// Gives turns to hosts, one after the other.
+struct Turns {
+    places: Vec<usize>,
+    taken: usize,
+    owed: f64,
+}
+
+impl Turns {
+    /// Returns the hosts that are due after each has earned this many beats.
+    fn due(&mut self, beats: f64) -> impl Iterator<Item = usize> {
+        self.owed += beats * self.places.len() as f64;
+        let first = self.taken;
+        (self.taken, self.owed) = (first + self.owed as usize, self.owed.fract());
+        (first..self.taken).map(|turn| self.places[turn % self.places.len()])
+    }
+}
 
 /// Commands to the thread that sends heartbeats to one controller, and its results.
 #[derive(Default)]
@@ -49,21 +70,21 @@ pub fn beat_at(target: SocketAddr, hosts: &[Arc<Host>], ear: &Ear, leader: &Atom
     socket.connect(target)?;
     socket.set_nonblocking(true)?;
     let mut answer = [0; MAX_DATAGRAM_BYTES];
-    let (mut turn, mut nonce, mut owed, mut last) = (0_u64, 0, 0.0, Instant::now());
+    let (mut seqs, mut nonce, mut last) = (vec![0_u64; hosts.len()], 0, Instant::now());
     let mut waiting = vec![VecDeque::new(); hosts.len()];
-    let inspects = |place: usize| place.is_multiple_of(hosts.len().div_ceil(INSPECTING));
+    let inspects = |place| inspects(place, hosts.len());
+    let groups: [Vec<usize>; 2] = (0..hosts.len()).partition(|place| inspects(*place)).into();
+    let [mut inspecting, mut others] = groups.map(|places| Turns { places, taken: 0, owed: 0.0 });
     while !ear.stop.load(Relaxed) {
-        let now = Instant::now();
-        owed += now.duration_since(last).as_secs_f64() * ear.per_second.load(Relaxed) as f64;
-        last = now;
-        while owed >= 1.0 {
-            owed -= 1.0;
-            let (place, seq) = (turn as usize % hosts.len(), turn / hosts.len() as u64 + 1);
+        let before = std::mem::replace(&mut last, Instant::now());
+        let (seconds, rate) = ((last - before).as_secs_f64(), ear.per_second.load(Relaxed) as f64 / hosts.len() as f64);
+        for place in inspecting.due(seconds * rate.max(CALM as f64)).chain(others.due(seconds * rate)) {
+            seqs[place] += 1;
+            let seq = seqs[place];
             if ear.sends_samples.load(Relaxed) && (seq + place as u64).is_multiple_of(SAMPLES_EVERY) {
                 waiting[place] = samples(&hosts[place], seq);
             }
             let datagram = next_beat(&hosts[place], seq, nonce, &mut waiting[place]);
-            turn += 1;
             ear.inspected.fetch_add(inspects(place).into(), Relaxed);
             // A full socket loses datagrams, as a network does.
             let _ = socket.send(&datagram);
