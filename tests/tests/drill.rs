@@ -159,7 +159,7 @@ fn refusals(up: &Up) {
     assert!(status == Some(4) && said.contains("no machine runs") && said.contains("[precondition]"), "{said}");
     let (status, said) = refused(&["agent-hang"]);
     assert!(status == Some(4) && said.contains("hosts of their own") && said.contains("[precondition]"), "{said}");
-    let (status, said) = refused(&["leader-kill", "--live", "--tenant", "acme"]);
+    let (status, said) = refused(&["controller-wipe", "--live", "--tenant", "acme"]);
     assert!(status == Some(4) && said.contains("on a live cloud it would hurt others"), "{said}");
 }
 
@@ -249,6 +249,8 @@ fn scheduled(up: &Up) {
     let bad = schedule(&["leader-transfer", "--calendar", "daily\nExecStart=/bin/false"]);
     assert_eq!(bad.status.code(), Some(2), "{bad:?}");
     let live = schedule(&["node-power", "--calendar", "daily", "--live"]);
+    assert!(String::from_utf8_lossy(&live.stderr).contains("runs only by 'drill run'"), "{live:?}");
+    let live = schedule(&["disk-full", "--calendar", "daily", "--live"]);
     assert!(String::from_utf8_lossy(&live.stderr).contains("on a live cloud it would hurt others"), "{live:?}");
     assert!(schedule(&["leader-transfer", "--calendar", calendar, "--hold", "1s"]).status.success());
 
