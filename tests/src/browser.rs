@@ -22,6 +22,12 @@ pub const ENTER: &str = "\u{e007}";
 pub const END: &str = "\u{e010}";
 const SHIFT: &str = "\u{e008}";
 const CONTROL: &str = "\u{e009}";
+const RELEASE: &str = "\u{e000}";
+const BACKSPACE: &str = "\u{e003}";
+/// Notes the next form that is sent, and says whether the page waits for the answer to one. The driver does not always wait for
+/// that, and a click on a link would cancel it.
+const IS_SENDING: &str = "onsubmit = (event) => { window.sent = event }; onpagehide = () => { window.sent = null }; \
+    return window.sent?.defaultPrevented === false";
 /// Preselects the visible controls that mention a name; the browser is then asked for the role and the name of each.
 const CANDIDATES: &str = "return [...document.querySelectorAll('a, button, input, select, textarea, summary')].filter((e) => \
     e.checkVisibility() && [e.textContent, e.ariaLabel, e.labels?.[0]?.textContent].some((text) => text?.includes(arguments[0])))";
@@ -63,6 +69,7 @@ impl Browser {
     }
 
     pub fn open(&self, url: &str) {
+        self.until(url, || self.at_rest());
         self.until(url, || self.ask("/url", Some(json!({ "url": url }))));
     }
 
@@ -135,8 +142,8 @@ impl Browser {
 
     /// Replaces what a text field has.
     pub fn retype(&self, name: &str, text: &str) {
-        self.until(name, || self.ask(&format!("{}/clear", self.find("textbox", name)?), Some(json!({}))));
-        self.keys("textbox", name, text);
+        // The driver's `clear` fires no `input` event, so a live page would fill the field again.
+        self.keys("textbox", name, &format!("{CONTROL}a{RELEASE}{BACKSPACE}{text}"));
     }
 
     /// Returns a property of a control, such as `value`.
@@ -176,7 +183,12 @@ impl Browser {
         self.order("Emulation.setDeviceMetricsOverride", size);
     }
 
+    fn at_rest(&self) -> Result<(), String> {
+        if self.script(IS_SENDING, "")? == true { Err("a form is being sent".into()) } else { Ok(()) }
+    }
+
     fn find(&self, role: &str, name: &str) -> Result<String, String> {
+        self.at_rest()?;
         let mut seen = Vec::new();
         for element in self.script(CANDIDATES, name)?.as_array().into_iter().flatten() {
             let path = format!("/element/{}", element[ELEMENT].as_str().unwrap_or_default());
