@@ -37,7 +37,9 @@ fn the_reference_has_every_setting() {
         "`trefoil setting list` shows them, and `trefoil setting set NAME VALUE` changes one, at once and on all controllers.\n\
          A new bill weight counts from that moment, also for running machines.\n\
          `cpu-model` and `machine-type` [take names](../operating/hardware.md).\n\
-         `storage-pool` takes the name of a pool.\n\n\
+         `storage-pool` takes the name of a pool.\n\
+         [`rebalance`](../operating/hosts.md), [`aws-region`](../using/aws.md), and\n\
+         [`default-image` and `default-flavor`](../using/defaults.md) take words too.\n\n\
          | name | default | range | what it is |\n| --- | --- | --- | --- |\n",
     );
     for it in model::setting::SETTINGS {
