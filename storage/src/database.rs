@@ -55,6 +55,8 @@ pub fn open_state(path: &Path) -> Result<DB, StorageError> {
 pub fn open_log_read_only(path: &Path) -> Result<DB, StorageError> {
     let mut options = Options::default();
     options.set_paranoid_checks(true);
+    // Without this, RocksDB tries to drop the tracked files from the manifest, and crashes in a reader.
+    options.set_track_and_verify_wals_in_manifest(true);
     // A reader cannot cut an unwritten record off, so it stops there.
     options.set_wal_recovery_mode(match wal::check(path)?.is_empty() {
         true => DBRecoveryMode::TolerateCorruptedTailRecords,

@@ -81,6 +81,19 @@ fn everything_acknowledged_is_there_after_a_restart() {
 }
 
 #[test]
+fn a_reader_opens_a_log_that_has_outgrown_its_memtable() {
+    let directory = tempfile::tempdir().unwrap();
+    let log = Log::open(directory.path(), returning()).unwrap();
+    // This is not flushed with the entries, so it keeps the first file of the write-ahead log in use.
+    log.save_committed(Some(at(0))).unwrap();
+    (0..100).for_each(|batch| append(&log, batch * 1000..(batch + 1) * 1000));
+    drop(log);
+    let files = directory::entries(directory.path()).unwrap();
+    assert!(files.iter().filter(|(name, _)| name.ends_with(".log")).count() > 1, "{files:?}");
+    assert_eq!(Table::open_read_only(directory.path()).unwrap().last().unwrap(), Some(at(99_999)));
+}
+
+#[test]
 fn a_torn_tail_is_accepted_and_loses_only_what_was_torn() {
     let directory = killed_with(50);
     let left = directory.path().join("left");
