@@ -54,7 +54,7 @@ fn over(node: &Value, used: impl Fn(&str) -> u64) -> Option<Finding> {
 }
 
 /// Checks that the resources reserved on each host equal the sum of its listed machines.
-fn balanced((controller, said): &(&str, &Value)) -> Finding {
+pub fn balanced((controller, said): &(&str, &Value)) -> Finding {
     for node in rows(&said["nodes"]) {
         let here = rows(&said["machines"]).filter(|row| row["node"] == node["name"]);
         let (sum, reserved) =

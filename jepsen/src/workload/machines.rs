@@ -208,9 +208,11 @@ pub(super) async fn wait(so: impl AsyncFn() -> bool) {
 }
 
 async fn rests(client: &Client) -> bool {
-    let rows = census::machines(client).await;
+    let Answer::Ok(said) = everything(client).await else { return false };
     let rests = |row: &Value| checker::rest::rests_as(row).is_some();
-    matches!(rows, Answer::Ok((rows, _)) if rows.as_array().is_some_and(|rows| rows.iter().all(rests)))
+    // After a migration, the other host keeps the machine's room until it has cleaned up.
+    said["machines"].as_array().is_some_and(|rows| rows.iter().all(rests))
+        && matches!(checker::capacity::balanced(&("", &said)), Finding::Holds)
 }
 
 async fn is_empty(client: &Client) -> bool {
