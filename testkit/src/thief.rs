@@ -25,8 +25,8 @@ use api::{
     session::{Roster, ToAgent, encode},
     tls::{CertificateAuthority, Credentials, HOST_NAME, Identity, PEER_NAME, acceptor, client_tls, connect, incoming},
 };
-use futures::{StreamExt, stream};
-use tokio::{net::TcpListener, task::JoinHandle, time::timeout};
+use futures::{FutureExt, StreamExt, stream};
+use tokio::{net::TcpListener, sync::oneshot, task::JoinHandle, time::timeout};
 use tonic::{
     Code, Request, Response, Status, Streaming, client::Grpc, codegen::http::uri::PathAndQuery, transport::Server,
 };
@@ -152,6 +152,7 @@ async fn answered<T>(call: impl Future<Output = Result<Response<T>, Status>>) ->
 /// Impersonates a controller: welcomes every host that opens a session, and then sends nothing more.
 pub struct Impostor {
     sessions: Arc<AtomicUsize>,
+    stop: oneshot::Sender<()>,
     serving: JoinHandle<Result<(), tonic::transport::Error>>,
 }
 
@@ -165,15 +166,20 @@ impl Impostor {
         let listener = TcpListener::bind(address).await.with_context(|| address.to_owned())?;
         let service = NodeSessionServer::new(Welcome(sessions.clone()));
         let connections = incoming(listener, acceptor(&credentials)?);
-        let serving = tokio::spawn(Server::builder().add_service(service).serve_with_incoming(connections));
-        Ok(Self { sessions, serving })
+        let (stop, stopped) = oneshot::channel();
+        let server = Server::builder().add_service(service);
+        let serving = tokio::spawn(server.serve_with_incoming_shutdown(connections, stopped.map(drop)));
+        Ok(Self { sessions, stop, serving })
     }
 
-    /// Stops listening; returns how many hosts have connected.
-    pub async fn leave(self) -> usize {
-        self.serving.abort();
-        // The server was told to end, so its end is no error.
-        let _ = self.serving.await;
+    /// Stops listening, and sends its clients away; returns how many hosts have connected.
+    pub async fn leave(mut self) -> usize {
+        drop(self.stop);
+        // A host's session, or a stopped client, would hold the server for ever.
+        if timeout(Duration::from_secs(1), &mut self.serving).await.is_err() {
+            self.serving.abort();
+            let _ = self.serving.await;
+        }
         self.sessions.load(Ordering::SeqCst)
     }
 }

@@ -79,7 +79,7 @@ impl Disks {
         command.args(["controller", "dump", "--output", "json", "--data"]).arg(data).args(more);
         let output = command.output()?;
         if !output.status.success() {
-            bail!("dump of {name}: {}", String::from_utf8_lossy(&output.stderr).trim());
+            bail!("dump of {name}: {}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
         }
         let lines = output.stdout.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
         lines.map(|line| Ok(serde_json::from_slice(line)?)).collect()
