@@ -184,7 +184,9 @@ fn lasting(shop: &Shop) -> Result<BTreeMap<String, String>> {
     for host in HOSTS {
         let dir = shop.cloud.dir().join(host);
         let init = processes(&dir, |words| words.get(2) == Some(&"host-init"))?;
-        let qemu = processes(&dir, |words| words[0].contains("qemu-system"))?;
+        // Where KVM does not work, the agent boots a trial guest now and then.
+        let is_trial = |word: &&str| word.starts_with("guest=") && word.contains("-probe,");
+        let qemu = processes(&dir, |words| words[0].contains("qemu-system") && !words.iter().any(is_trial))?;
         ensure!(init.len() == 1, "{host} has the first processes {init:?}");
         guests += qemu.len();
         lasting.insert(host.to_owned(), format!("init {init:?}, QEMU {qemu:?}"));
