@@ -16,7 +16,8 @@ manual() { sed -n "/^\`\`\`sh $2\$/,/^\`\`\`/{//!p}" "$tree/docs/operating/$1"; 
 t() { ip netns exec "$switch" "$TREFOIL_BIN" "$@"; }
 field() { t "${@:2}" --output json | python3 -c "import json, sys; it = json.load(sys.stdin); print($1)"; }
 says() { grep -qE -- "$1" <<<"$("${@:2}" 2>&1)"; }
-fail() { echo "$*"; exit 1; }
+# The last line of the output is the verdict, but a caller may have captured it.
+fail() { echo "$*" >&2; echo "$*"; exit 1; }
 await() {
   local began=$SECONDS
   until "$@"; do

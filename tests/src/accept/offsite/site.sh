@@ -11,10 +11,12 @@ reach_the_bucket() {
   echo "$NETRC_LINE" >"$dir/1/root/root/netrc"
   cp "$safe/recovery.key" "$dir/1/root/root"
 }
+# A migrated guest's log has no line of its boot, so its shell is asked.
+answers() { guest "$1" "echo $2'?'" && says "$2\\?" t vm console "$1" --log; }
 # Runs a command in a guest, and prints its output as one line.
 inside() {
   local mark=said$RANDOM
-  await says TREFOIL-READY t vm console "$1" --log
+  await answers "$1" $mark
   guest "$1" "echo $mark'='\$($2; sync)."
   await says "$mark=" t vm console "$1" --log
   t vm console "$1" --log | sed -n "s/.*$mark=\(.*\)\..*/\1/p"
