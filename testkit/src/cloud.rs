@@ -245,6 +245,18 @@ pub fn processes_of(dir: &Path) -> Result<Vec<u32>> {
     Ok(found)
 }
 
+/// Ids of the machines' QEMU processes in the folder. The guest with which an agent tries KVM now and then is not among them.
+///
+/// # Errors
+/// When `/proc` cannot be read.
+pub fn guests_of(dir: &Path) -> Result<Vec<u32>> {
+    let is_guest = |pid: &u32| {
+        let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        line.split('\0').any(|word| word.starts_with("guest=") && !word.contains("-probe,"))
+    };
+    Ok(processes_of(dir)?.into_iter().filter(is_guest).collect())
+}
+
 /// Returns the folders in `/proc` of the processes in a namespace, such as `net:[4026532008]`.
 pub fn processes_in(namespace: &str) -> Result<Vec<PathBuf>> {
     let (kind, _) = namespace.split_once(':').context("that is no namespace")?;

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use model::level::LATEST;
 use testkit::{
     caller::Load,
-    cloud::{CHANGE, Cloud, processes_of, until},
+    cloud::{CHANGE, Cloud, guests_of, processes_of, until},
     cluster::process::runs,
     outside::Download,
     shop::{Shop, only_on},
@@ -184,9 +184,7 @@ fn lasting(shop: &Shop) -> Result<BTreeMap<String, String>> {
     for host in HOSTS {
         let dir = shop.cloud.dir().join(host);
         let init = processes(&dir, |words| words.get(2) == Some(&"host-init"))?;
-        // Where KVM does not work, the agent boots a trial guest now and then.
-        let is_trial = |word: &&str| word.starts_with("guest=") && word.contains("-probe,");
-        let qemu = processes(&dir, |words| words[0].contains("qemu-system") && !words.iter().any(is_trial))?;
+        let qemu = guests_of(&dir)?;
         ensure!(init.len() == 1, "{host} has the first processes {init:?}");
         guests += qemu.len();
         lasting.insert(host.to_owned(), format!("init {init:?}, QEMU {qemu:?}"));

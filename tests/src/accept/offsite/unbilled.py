@@ -7,7 +7,10 @@ from itertools import pairwise
 PRICE_NANO = 3_600_000_000
 
 bill = json.load(sys.stdin)
-lines = sorted((it for it in bill["lines"] if it["name"] == sys.argv[1] and it["status"] == "running"), key=lambda it: it["from_millis"])
+own = [it for it in bill["lines"] if it["name"] == sys.argv[1] and it["status"] in ("running", "suspended")]
+lines = sorted(own, key=lambda it: it["from_millis"])
+# A migrated guest is suspended until its new host resumes it.
+assert all(it["status"] == "running" or it["to_millis"] - it["from_millis"] < 10_000 for it in lines), lines
 assert lines[-1]["open"], "the machine is not being billed"
 for line in lines:
     weight_nano = line.get("weight_nano", line["weight_milli"] * 10**6)

@@ -3,7 +3,7 @@
 use std::{fs, process::Command, time::Duration};
 
 use anyhow::ensure;
-use testkit::cloud::{finish, processes_of, until};
+use testkit::cloud::{finish, guests_of, until};
 
 use crate::accept::{
     Seen,
@@ -67,9 +67,7 @@ fn share_one_cpu(lab: &Lab) {
     let status = fs::read_to_string("/proc/self/status").expect("a status");
     let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).expect("a list of CPUs");
     let first = allowed.trim().split([',', '-']).next().expect("a CPU");
-    let is_guest =
-        |pid: &u32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.starts_with("qemu-system"));
-    let guests: Vec<u32> = processes_of(lab.0.dir()).expect("processes").into_iter().filter(is_guest).collect();
+    let guests = guests_of(lab.0.dir()).expect("processes");
     assert_eq!(guests.len(), 3);
     for pid in guests {
         let pinned =
