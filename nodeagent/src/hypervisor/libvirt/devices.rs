@@ -3,7 +3,7 @@
 //! A guest has the devices that it was started with, which its record names. Once that may be untrue the record says so, and the
 //! scan asks libvirt. So a host of unchanged guests describes none of them.
 
-use std::path::Path;
+use std::{path::Path, thread, time::Duration};
 
 use model::{Hardware, Mac, VmId};
 use virt::sys;
@@ -72,9 +72,7 @@ impl GuestDevices for Libvirt {
         let local = Local { runs_as, discs, ..Local::default() };
         let element = local_xml(&xml[found.element], &local)?;
         let flags = LIVE | sys::VIR_DOMAIN_DEVICE_MODIFY_FORCE;
-        let change = || domain.call("changing a disc of", |d| d.update_device_flags(&element, flags));
-        // A guest that boots may close the tray again before libvirt has taken the disc out.
-        change().or_else(|error| if error.to_string().contains("is not open") { change() } else { Err(error) })?;
+        with_open_tray(|| domain.call("changing a disc of", |d| d.update_device_flags(&element, flags)))?;
         keep_discs(&folder, &domain.disks()?.into_iter().filter_map(|disk| disk.file).collect::<Vec<_>>())
     }
 }
@@ -86,6 +84,18 @@ impl Libvirt {
         self.amend(vm, |record| record.devices_changed = true)?;
         Ok(domain)
     }
+}
+
+/// Repeats a change of disc for five seconds while it finds the tray closed. A guest that boots may close the tray again, and
+/// libvirt does not open it while it has not yet read QEMU's event that the last change closed it.
+fn with_open_tray<T>(mut change: impl FnMut() -> Result<T>) -> Result<T> {
+    for _ in 0..50 {
+        match change() {
+            Err(error) if error.to_string().contains("is not open") => thread::sleep(Duration::from_millis(100)),
+            other => return other,
+        }
+    }
+    change()
 }
 
 fn describe(domain: &Handle) -> Result<String> {
@@ -103,4 +113,17 @@ fn parsed<T: FromIterator<Mac>>(macs: &[String]) -> T {
         bytes?.try_into().ok().map(Mac)
     };
     macs.iter().filter_map(parse).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_closed_tray_makes_a_change_of_disc_repeat() {
+        let closed = "Tray of device 'ide0-1-0' is not open";
+        let mut answers = [closed, closed, closed, "no such file"].into_iter();
+        let ended = with_open_tray(|| Err::<(), _>(HypervisorError::Transient(answers.next().unwrap().into())));
+        assert!(ended.unwrap_err().to_string().contains("no such file"));
+    }
 }
