@@ -17,9 +17,6 @@ const VM: VmId = VmId(17);
 
 fn host_for_windows() -> Option<(Host, Libvirt)> {
     let host = Host::start(1)?;
-    // Where only root may open this device, libvirt probes QEMU anew for each device of a domain, and these domains have many.
-    let hide = "test ! -e /dev/kvm || { install -m 600 /dev/null /run/no-kvm && mount --bind /run/no-kvm /dev/kvm; }";
-    assert!(host.inside(hide).status().unwrap().success());
     let h = host.open();
     let offer = h.offer().unwrap();
     assert_eq!(offer.tpm, tpm::is_installed(), "libvirt offers a TPM with the programs that `doctor` asks for");

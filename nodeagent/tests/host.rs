@@ -384,7 +384,8 @@ dynamic_ownership = 0
 remember_owner = 0
 "#;
 
-/// The host's init script. It leaves /dev/kvm in place, because a KVM that exists but does not work is one of the tested cases.
+/// The host's init script. It covers a /dev/kvm that only root may open: with that, libvirt probes QEMU anew for each device of a
+/// domain, and waits for each probe without a limit.
 const INIT: &str = r#"
 set -e
 D=$1
@@ -403,6 +404,10 @@ mount --bind "$D/passwd" /etc/passwd
 mount --bind "$D/group" /etc/group
 mount --bind "$D/run" /run
 mkdir -p /run/libvirt /run/lock
+if [ "$(stat -c %a /dev/kvm 2>/dev/null)" = 600 ]; then
+  install -m 600 /dev/null /run/no-kvm
+  mount --bind /run/no-kvm /dev/kvm
+fi
 virtlogd -d
 ip link set lo up
 ip link add br-contract type bridge forward_delay 0 stp_state 0
