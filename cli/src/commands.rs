@@ -188,11 +188,19 @@ impl Command {
     }
 }
 
-/// Dispatches a command to its handler.
+/// Dispatches a command to its handler. The future is boxed, so the handlers are compiled in this crate, not in the program's.
 ///
 /// # Errors
 /// What went wrong, as the person is told it.
-pub async fn run(command: Command, global: &Global, format: Format) -> Result<(), ApiError> {
+pub fn run(
+    command: Command,
+    global: &Global,
+    format: Format,
+) -> std::pin::Pin<Box<dyn Future<Output = Result<(), ApiError>> + '_>> {
+    Box::pin(dispatch(command, global, format))
+}
+
+async fn dispatch(command: Command, global: &Global, format: Format) -> Result<(), ApiError> {
     let context = || Context::new(global, format);
     match command {
         Command::Vm(command) => machines::vm::run(command, &context()?).await,

@@ -157,7 +157,16 @@ struct Outcome {
 ///
 /// # Errors
 /// `precondition` when it may not run, `failed` or `unproven` by its verdict.
-pub async fn drill(command: DrillCommand, global: &Global, format: Format) -> Result<()> {
+pub fn drill(
+    command: DrillCommand,
+    global: &Global,
+    format: Format,
+) -> futures::future::LocalBoxFuture<'_, Result<()>> {
+    // Boxed, so the drills are compiled in this crate, not in the program's.
+    Box::pin(dispatch(command, global, format))
+}
+
+async fn dispatch(command: DrillCommand, global: &Global, format: Format) -> Result<()> {
     let args = match command {
         DrillCommand::List => {
             let all: Vec<About> = Kind::value_variants().iter().map(|kind| kind.about()).collect();

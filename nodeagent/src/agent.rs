@@ -28,6 +28,7 @@ use api::{
     proto::node_data_server::NodeDataServer,
     tls::{Identity, KeyAndRequest, acceptor, incoming, make_key_and_csr},
 };
+use futures::future::BoxFuture;
 pub use model::Accelerator;
 use model::{Capacity, JoinRole, NodeId};
 use offsite::s3::S3;
@@ -196,7 +197,12 @@ fn admitted(dir: &DataDir, joined: Joined, key_pem: String, name: String, addres
 ///
 /// # Errors
 /// When the host has not joined, a part cannot be opened, or the disk fails.
-pub async fn run(config: AgentConfig, shutdown: impl Future<Output = ()>) -> Result<()> {
+pub fn run(config: AgentConfig, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<()>> {
+    // Boxed, so the agent is compiled and optimised in this crate, not in the caller's.
+    Box::pin(serve(config, shutdown))
+}
+
+async fn serve(config: AgentConfig, shutdown: BoxFuture<'_, ()>) -> Result<()> {
     let dir = DataDir::open(&config.data)?;
     let member = dir.membership()?;
     api::resolver::keep_in(&config.data);

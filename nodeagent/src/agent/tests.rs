@@ -333,7 +333,7 @@ fn start_agent(
         bucket: None,
         reboot: None,
     };
-    tokio::spawn(run(config, std::future::pending()))
+    tokio::spawn(run(config, Box::pin(std::future::pending())))
 }
 
 /// Ends an agent. Its parts are separate tasks, and one of them holds the directory until its write is done.

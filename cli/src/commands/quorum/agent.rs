@@ -215,7 +215,7 @@ pub async fn run(command: AgentCommand, format: Format) -> Result<()> {
         }
         AgentCommand::Run { host, .. } => {
             let settings = host.settings.over(load(&host.data)?);
-            agent::run(settings.config(host.data)?, asked_to_end()?).await
+            agent::run(settings.config(host.data)?, Box::pin(asked_to_end()?)).await
         }
     }
 }
