@@ -117,8 +117,11 @@ fn three_machines_are_installed_by_the_manual_and_live_on() {
     replace_a_controller(&cloud);
     lose_all_controllers(&cloud);
     complete_by_setup(&cloud);
-    let stories =
-        [include_str!("../src/accept/unattended/installed.sh"), include_str!("../src/accept/offsite/site-loss.sh")];
+    let stories = [
+        include_str!("../src/accept/unattended/installed.sh"),
+        include_str!("../src/accept/offsite/site.sh"),
+        include_str!("../src/accept/offsite/site-loss.sh"),
+    ];
     let mut unread = cloud.manual.unread();
     unread.retain(|name| {
         BLOCKS.contains(&name.as_str())
