@@ -1,7 +1,12 @@
 //! Tests what every hypervisor must do with volumes, in the pool `local` and in a Ceph pool. The suite takes the steps that the
 //! executor takes, through `Volumes`.
 
-use std::{collections::BTreeMap, fs, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::PathBuf,
+    time::{Duration, Instant},
+};
 
 use model::{
     AttachState, ClientAddress, Consistency, DataDisk, DesiredVolume, Digest, Extent, ImageFormat, StoragePoolId, VmId,
@@ -20,6 +25,9 @@ use crate::{
     },
     pool::{Access, Content, Snapshot, Source},
 };
+
+/// As the agent does. If a request comes while QEMU removes the device, libvirt drops the disk too early and its image stays open.
+const UNPLUG_AGAIN: Duration = Duration::from_secs(10);
 
 pub mod moves;
 
@@ -138,8 +146,12 @@ fn volumes_come_grow_and_go_while_it_runs(side: &Side, spec: &GuestSpec) {
     if !side.gives_back {
         return;
     }
+    let mut due = Instant::now();
     wait("the guest gives the volumes back", || {
-        [&shared, &local].into_iter().for_each(|it| v.unplug(vm, it.volume).expect("unplug"));
+        if Instant::now() >= due {
+            [&shared, &local].into_iter().for_each(|it| v.unplug(vm, it.volume).expect("unplug"));
+            due = Instant::now() + UNPLUG_AGAIN;
+        }
         side.open() == [1, 2]
     });
     assert_eq!([&shared, &local].map(|it| v.close(vm, it.volume)), [Ok(Some(client)), Ok(None)]);
