@@ -140,6 +140,7 @@ impl Story {
         let failed = JobOutcome::Failed { reason: line.reason.clone(), permanent: line.has("permanent") };
         let outcome = if line.has("missing") { JobOutcome::Missing } else { failed };
         let jobs = self.state.assignment(node).ok_or("no such node")?.storage.jobs;
+        jobs.first().ok_or("the host has no job")?;
         let late = line.number("late", 0)?;
         let reports =
             jobs.iter().map(|job| JobReport { job: job.id, epoch: job.epoch - late, outcome: outcome.clone() });
