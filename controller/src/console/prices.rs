@@ -103,7 +103,7 @@ fn price_table(visit: &Visit, prices: &[proto::Price], currency: &str) -> Markup
     let form = Form::new(visit, "price");
     let fields = html! { .pair {
         (form.text("nano_per_hour", "Price of an hour", "", "Such as 0.05."))
-        (form.text("from_millis", "From", "", "Such as 2027-01-01. Empty: now."))
+        (form.text("from_millis", "From", "", "Such as 2030-01-01. Empty: now."))
     } };
     html! {
         (table("prices", &["From", ">An hour", ">A month"], rows))

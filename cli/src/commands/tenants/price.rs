@@ -17,7 +17,7 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub enum PriceCommand {
     /// Sets the hourly price of weight 1; past usage keeps its price (operators)
-    #[command(after_help = "Example:\n  trefoil price set 0.05 --from 2027-01-01")]
+    #[command(after_help = "Example:\n  trefoil price set 0.05 --from 2030-01-01")]
     Set {
         /// Price, at most nine decimals
         #[arg(value_parser = nano)]
