@@ -5,11 +5,12 @@
 
 use std::{fs, os::unix::fs::MetadataExt, path::PathBuf, process::Command, time::Duration};
 
-use model::{DataDisk, DataDisks, Hardware, HardwareKind, ImageFormat, Mac, Nic, VmId};
+use model::{DataDisk, DataDisks, Digest, Hardware, HardwareKind, ImageFormat, Mac, Nic, VmId};
 use nodeagent::hypervisor::{
     GuestNic, GuestSpec, Hypervisor, devices::GuestDevices, firmware_state, job::Job, libvirt::Libvirt, tpm,
     volumes::GuestVolumes,
 };
+use serde_json::json;
 
 use crate::host::{Host, skipped, wait};
 
@@ -43,6 +44,32 @@ fn tpm_users(host: &Host) -> Vec<u32> {
     };
     let processes = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path()).filter(is_ours);
     processes.filter_map(|process| Some(fs::metadata(process).ok()?.uid())).collect()
+}
+
+#[test]
+fn a_disc_is_changed_after_a_reset_of_the_drive_has_closed_its_tray() {
+    let Some(host) = Host::start(1) else { return };
+    let (h, spec, bytes) = (host.open(), blank(&host, HardwareKind::default()), [1; 64 << 10]);
+    let digest = Digest::of(&bytes);
+    let image = host.agent_dir().join(digest.to_string());
+    h.make_disk(&spec).unwrap();
+    h.start(&spec).unwrap();
+    fs::write(&image, bytes).unwrap();
+    let drive = || {
+        let all = host.monitor(VM, "query-block", json!({}));
+        all.as_array().unwrap().iter().find(|drive| drive["qdev"] == "ide0-1-0").unwrap().clone()
+    };
+    for disc in [Some(image.as_path()), None] {
+        host.monitor(VM, "blockdev-open-tray", json!({ "id": "ide0-1-0" }));
+        // Resets the second IDE channel by its control port, as firmware and kernels do when they boot.
+        for value in [0, 4, 0] {
+            host.monitor(VM, "human-monitor-command", json!({ "command-line": format!("o /b 0x376 {value}") }));
+        }
+        wait("the reset closes the tray", || drive()["tray_open"] == false);
+        h.change_disc(VM, 1, disc).unwrap();
+        assert_eq!(h.devices(VM).unwrap().discs, [None, disc.map(|_| digest)]);
+        assert_eq!((drive()["inserted"].is_object(), &drive()["tray_open"]), (disc.is_some(), &json!(false)));
+    }
 }
 
 #[test]

@@ -167,10 +167,16 @@ impl Host {
     }
 
     fn ask_qemu(&self, vm: VmId, command: &str) -> Vec<serde_json::Value> {
-        let (name, command) = (domain_name(CLUSTER, vm), format!(r#"{{"execute":"{command}"}}"#));
+        self.monitor(vm, command, serde_json::json!({})).as_array().unwrap().clone()
+    }
+
+    /// Sends a command to a guest's QEMU, and returns its result.
+    pub fn monitor(&self, vm: VmId, command: &str, arguments: serde_json::Value) -> serde_json::Value {
+        let name = domain_name(CLUSTER, vm);
+        let command = serde_json::json!({ "execute": command, "arguments": arguments }).to_string();
         let said = Command::new("virsh").args(["-c", &self.uri(), "qemu-monitor-command", &name, &command]).output();
         let said: serde_json::Value = serde_json::from_slice(&said.unwrap().stdout).unwrap();
-        said["return"].as_array().unwrap().clone()
+        said.get("return").unwrap_or_else(|| panic!("{command}: {said}")).clone()
     }
 
     pub fn agent_dir(&self) -> PathBuf {

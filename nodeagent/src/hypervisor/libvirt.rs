@@ -45,6 +45,7 @@ mod migration;
 mod offer;
 mod offline;
 mod parts;
+mod passthrough;
 mod pause;
 mod power;
 pub mod probe;

@@ -31,6 +31,8 @@ const ALIAS: &str = "ua-";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Disk {
     pub target: String,
+    /// libvirt's and QEMU's name for it while the domain runs.
+    pub alias: String,
     pub volume: Option<VolumeId>,
     pub is_in_ceph: bool,
     pub is_read_only: bool,
@@ -177,7 +179,10 @@ pub fn disks(xml: &str) -> Vec<Disk> {
                 disk.target = value(&element, "dev");
                 disk.is_cdrom = CDROMS.contains(&disk.target.as_str());
             }
-            "alias" => disk.volume = value(&element, "name").strip_prefix(ALIAS).and_then(|id| id.parse().ok()),
+            "alias" => {
+                disk.alias = value(&element, "name");
+                disk.volume = disk.alias.strip_prefix(ALIAS).and_then(|id| id.parse().ok());
+            }
             "readonly" => disk.is_read_only = true,
             _ => {}
         }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    ffi::{CStr, CString, c_char, c_int, c_uint},
+    ffi::{CStr, c_int},
     io::{self, Read, Write},
     net::{IpAddr, Shutdown},
     os::{fd::FromRawFd, unix::net::UnixStream},
@@ -12,7 +12,7 @@ use std::{
 };
 
 use model::VmId;
-use serde_json::{Value, json};
+use serde_json::json;
 use virt::{domain::Domain, error::Error, sys};
 
 use super::{
@@ -24,6 +24,7 @@ use super::{
     Libvirt,
     domain_job::set_agent_patience,
     grow,
+    passthrough::to_agent,
 };
 
 /// Time for a guest to read one input. An emulated guest on a busy host needs a part of a second.
@@ -35,16 +36,6 @@ const BOOT_RESULT: &str = "/run/cloud-init/result.json";
 const FILE_SECONDS: c_int = 2;
 /// The end of the console that is searched for the last words of cloud-init.
 const BOOT_WORDS_BYTES: usize = 256 << 10;
-
-#[link(name = "virt-qemu")]
-unsafe extern "C" {
-    fn virDomainQemuAgentCommand(
-        domain: sys::virDomainPtr,
-        json: *const c_char,
-        seconds: c_int,
-        flags: c_uint,
-    ) -> *mut c_char;
-}
 
 impl GuestAccess for Libvirt {
     fn open_screen(&self, vm: VmId) -> Result<UnixStream> {
@@ -113,10 +104,10 @@ impl Libvirt {
 
 /// Returns `None` if the guest's agent may not open files, as on RHEL and its relatives.
 fn has_booted(domain: &Domain) -> Option<bool> {
-    match execute(domain, "guest-file-open", json!({ "path": BOOT_RESULT }), FILE_SECONDS) {
+    match to_agent(domain, "guest-file-open", json!({ "path": BOOT_RESULT }), FILE_SECONDS) {
         Ok(answer) => {
             let close =
-                |handle: &i64| drop(execute(domain, "guest-file-close", json!({ "handle": handle }), FILE_SECONDS));
+                |handle: &i64| drop(to_agent(domain, "guest-file-close", json!({ "handle": handle }), FILE_SECONDS));
             Some(answer["return"].as_i64().inspect(close).is_some())
         }
         Err(error) => (!error.message().contains("has been disabled")).then_some(false),
@@ -128,19 +119,6 @@ fn has_booted(domain: &Domain) -> Option<bool> {
 fn says_booted(console: &str) -> Option<bool> {
     let (_, since) = console.rsplit_once("Cloud-init v. ")?;
     Some(since.lines().next()?.contains(" finished at ") && !since.contains("Linux version "))
-}
-
-/// Sends the guest's agent a command for which libvirt has no call.
-pub fn execute(domain: &Domain, command: &str, arguments: Value, seconds: i32) -> std::result::Result<Value, Error> {
-    let asked = CString::new(json!({ "execute": command, "arguments": arguments }).to_string())?;
-    // SAFETY: the domain and the text outlive the call. An answer ends with a NUL, and is the caller's to free.
-    unsafe {
-        let answer = virDomainQemuAgentCommand(domain.as_ptr(), asked.as_ptr(), seconds, 0);
-        let answer = ptr::NonNull::new(answer).ok_or_else(Error::last_error)?;
-        let value = serde_json::from_slice(CStr::from_ptr(answer.as_ptr()).to_bytes());
-        nix::libc::free(answer.as_ptr().cast());
-        Ok(value.unwrap_or_default())
-    }
 }
 
 /// Returns the texts of `virDomainGetGuestInfo` by their names. The `virt` crate does not have this call.

@@ -3,9 +3,10 @@
 //! A guest has the devices that it was started with, which its record names. Once that may be untrue the record says so, and the
 //! scan asks libvirt. So a host of unchanged guests describes none of them.
 
-use std::{path::Path, thread, time::Duration};
+use std::path::Path;
 
 use model::{Hardware, Mac, VmId};
+use serde_json::json;
 use virt::sys;
 
 use super::{
@@ -19,10 +20,13 @@ use super::{
     },
     Libvirt, Record,
     handle::Handle,
+    passthrough::to_qemu,
     volumes::ask_back,
 };
 
 const LIVE: u32 = sys::VIR_DOMAIN_AFFECT_LIVE;
+/// A guest that boots resets its drives several times.
+const TRAY_TRIES: usize = 10;
 
 impl GuestDevices for Libvirt {
     fn devices(&self, vm: VmId) -> Result<Devices> {
@@ -71,8 +75,7 @@ impl GuestDevices for Libvirt {
         let runs_as = self.capabilities()?.shared_user.map_or(RunsAs::Agent, RunsAs::Shared);
         let local = Local { runs_as, discs, ..Local::default() };
         let element = local_xml(&xml[found.element], &local)?;
-        let flags = LIVE | sys::VIR_DOMAIN_DEVICE_MODIFY_FORCE;
-        with_open_tray(|| domain.call("changing a disc of", |d| d.update_device_flags(&element, flags)))?;
+        update_drive(&domain, &found.alias, &element)?;
         keep_discs(&folder, &domain.disks()?.into_iter().filter_map(|disk| disk.file).collect::<Vec<_>>())
     }
 }
@@ -86,16 +89,24 @@ impl Libvirt {
     }
 }
 
-/// Repeats a change of disc for five seconds while it finds the tray closed. A guest that boots may close the tray again, and
-/// libvirt does not open it while it has not yet read QEMU's event that the last change closed it.
-fn with_open_tray<T>(mut change: impl FnMut() -> Result<T>) -> Result<T> {
-    for _ in 0..50 {
-        match change() {
-            Err(error) if error.to_string().contains("is not open") => thread::sleep(Duration::from_millis(100)),
+/// Gives a drive the disc that `element` names.
+///
+/// A guest's reset of the drive closes an open tray, and QEMU sends no event for that. libvirt then takes the tray for open, and
+/// never opens it again. So the agent opens it.
+fn update_drive(domain: &Handle, alias: &str, element: &str) -> Result<()> {
+    let flags = LIVE | sys::VIR_DOMAIN_DEVICE_MODIFY_FORCE;
+    let update = || domain.call("changing a disc of", |d| d.update_device_flags(element, flags));
+    let open = json!({ "id": alias, "force": true });
+    for _ in 0..TRAY_TRIES {
+        match update() {
+            // The error has no code of its own.
+            Err(error) if error.to_string().contains("is not open") => {
+                domain.call("opening a tray of", |d| to_qemu(d, "blockdev-open-tray", open.clone()))?;
+            }
             other => return other,
         }
     }
-    change()
+    update()
 }
 
 fn describe(domain: &Handle) -> Result<String> {
@@ -113,17 +124,4 @@ fn parsed<T: FromIterator<Mac>>(macs: &[String]) -> T {
         bytes?.try_into().ok().map(Mac)
     };
     macs.iter().filter_map(parse).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_closed_tray_makes_a_change_of_disc_repeat() {
-        let closed = "Tray of device 'ide0-1-0' is not open";
-        let mut answers = [closed, closed, closed, "no such file"].into_iter();
-        let ended = with_open_tray(|| Err::<(), _>(HypervisorError::Transient(answers.next().unwrap().into())));
-        assert!(ended.unwrap_err().to_string().contains("no such file"));
-    }
 }

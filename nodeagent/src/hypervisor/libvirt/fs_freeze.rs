@@ -12,10 +12,11 @@ use serde_json::json;
 use super::{
     super::Result,
     Libvirt, Record,
-    access::execute,
     domain_job::{self, AGENT_SECONDS, GLANCE},
     handle::Handle,
-    lock, stopped,
+    lock,
+    passthrough::to_agent,
+    stopped,
 };
 
 /// Timeout for a freeze and its first thaw. The guest flushes its dirty data, perhaps under a disk limit, and runs its hooks.
@@ -77,7 +78,7 @@ fn is_marked(h: &Libvirt, vm: VmId) -> Result<bool> {
 }
 
 fn says_thawed(domain: &Handle) -> Result<bool> {
-    let answer = domain.call("asking", |d| execute(d, "guest-fsfreeze-status", json!({}), AGENT_SECONDS))?;
+    let answer = domain.call("asking", |d| to_agent(d, "guest-fsfreeze-status", json!({}), AGENT_SECONDS))?;
     Ok(answer["return"] == "thawed")
 }
 
