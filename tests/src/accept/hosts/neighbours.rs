@@ -69,7 +69,7 @@ fn follows(stock: &Stock) -> Result<String> {
     stock.ask("vm migrate web --to rack2")?;
     let deadline = SystemTime::now() + PATIENCE;
     while !is_at(2)? {
-        ensure!(SystemTime::now() < deadline, "the entry has not followed");
+        ensure!(SystemTime::now() < deadline, "the entry has not followed: {}", stock.ask("vm history web")?);
         thread::sleep(Duration::from_millis(20));
     }
     let followed = SystemTime::now().duration_since(UNIX_EPOCH)?;
