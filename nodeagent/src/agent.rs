@@ -77,9 +77,6 @@ const SAMPLE_PERIOD: Duration = Duration::from_secs(5);
 const GLANCE: Duration = Duration::from_millis(100);
 /// Maximum size of one message of a transfer. A chunk is a fraction of this size.
 const MOST_MESSAGE_BYTES: usize = 4 << 20;
-/// A peer that vanished is noticed within the keepalive interval plus the keepalive timeout.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
 pub struct AgentConfig {
@@ -370,8 +367,8 @@ pub async fn serve_data(host: Arc<Host>, listener: TcpListener) -> Result<()> {
     let service = NodeDataServer::new(DataService::new(host.clone())).max_decoding_message_size(MOST_MESSAGE_BYTES);
     let connections = incoming(listener, acceptor(host.trust.credentials())?);
     Server::builder()
-        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .http2_keepalive_interval(Some(relay::KEEPALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(relay::KEEPALIVE_TIMEOUT))
         .add_service(service)
         .serve_with_incoming(connections)
         .await

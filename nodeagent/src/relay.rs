@@ -48,6 +48,10 @@ pub mod disk;
 /// migration estimates its speed by how fast bytes are accepted.
 const CHUNK_BYTES: usize = 64 << 10;
 const CHUNKS_UNDER_WAY: usize = 8;
+/// A host that vanished is noticed within the interval plus the timeout. The timeout is long, because a migration cannot be resumed,
+/// and a ping waits behind its data. libvirt's daemons give each other up after 30 s.
+pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for a connection's header, which the peer sends right after connecting.
 const HEADER_LIMIT: Duration = Duration::from_secs(10);
 /// Grace period for the source's connections after its guest has arrived or the migration was given up. The source's libvirtd still

@@ -4,7 +4,8 @@ use std::{
     fs,
     net::{IpAddr, Ipv4Addr},
     path::Path,
-    sync::Arc,
+    sync::{Arc, mpsc},
+    time::Duration,
 };
 
 use api::{
@@ -25,7 +26,11 @@ use nodeagent::{
     trust::Trust,
 };
 use storage::images::ImageStore;
-use tokio::{net::TcpListener, runtime::Runtime};
+use tokio::{
+    io::{AsyncReadExt, copy},
+    net::{TcpListener, TcpStream},
+    runtime::Runtime,
+};
 use tonic::transport::Channel;
 
 use super::host::{CLUSTER, Host};
@@ -58,6 +63,23 @@ impl Cloud {
             runtime.block_on(Member::new(host, NodeId(number), identity))
         });
         Self { runtime, one, two }
+    }
+
+    /// Makes the next connection to the second host stall once, after so many bytes. The receiver tells that it has.
+    pub fn stall_link_to_two(&mut self, bytes: u64, stall: Duration) -> mpsc::Receiver<()> {
+        let listener = self.runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).unwrap();
+        let agent = std::mem::replace(&mut self.two.address, listener.local_addr().unwrap().to_string());
+        let (stalls, has_stalled) = mpsc::channel();
+        self.runtime.spawn(async move {
+            let (mut from_one, mut to_one) = listener.accept().await?.0.into_split();
+            let (mut from_two, mut to_two) = TcpStream::connect(agent).await?.into_split();
+            tokio::spawn(async move { copy(&mut from_two, &mut to_one).await });
+            copy(&mut (&mut from_one).take(bytes), &mut to_two).await?;
+            stalls.send(()).unwrap();
+            tokio::time::sleep(stall).await;
+            copy(&mut from_one, &mut to_two).await
+        });
+        has_stalled
     }
 
     /// Prepares a migration on both hosts, as the quorum would request.

@@ -167,6 +167,20 @@ fn a_guest_that_is_off_boots_where_it_went_with_what_it_wrote() {
     assert_eq!(cloud.powers(), [None, Some(GuestPower::Running)]);
 }
 
+#[test]
+fn a_migration_outlasts_a_link_that_stalls() {
+    let (Some(one), Some(two)) = (Host::start(1), Host::start(2)) else { return };
+    let mut cloud = Cloud::new(one, two);
+    let has_stalled = cloud.stall_link_to_two(100 << 10, Duration::from_secs(10));
+    let (here, spec) = (&cloud.one.hypervisor, GuestSpec { epoch: 10, ..cloud.one.host.spec(VM.0) });
+    here.make_disk(&spec).unwrap();
+    here.start(&spec).unwrap();
+    let departure = cloud.prepare(&cloud.one, &cloud.two, &GuestSpec { epoch: 11, ..cloud.two.host.spec(VM.0) });
+    here.migrate(VM, &departure.destination, &cloud.route(), &Job::new(PATIENCE)).unwrap();
+    assert_eq!(cloud.powers(), [Some(MOVED), Some(GuestPower::Arrived)]);
+    has_stalled.try_recv().unwrap();
+}
+
 /// A fault's description, and a function that injects it during a migration.
 type Fault<'a> = (&'a str, &'a dyn Fn(Departure, &Job));
 
@@ -207,6 +221,7 @@ fn whatever_breaks_in_the_middle_the_guest_stays_where_it_was() {
         let moved = thread::scope(|scope| {
             let moving = scope.spawn(|| here.migrate(VM, &destination, &cloud.route(), &job));
             wait("bytes are on their way", || job.progress().total_bytes > 0 || moving.is_finished());
+            assert_eq!(there.usage(), Ok(vec![]), "libvirt answers nothing about a guest that arrives");
             fault(departure, &job);
             moving.join().unwrap()
         });

@@ -15,7 +15,7 @@ use api::{
         Chunk, DescribeArrivalReply, DescribeArrivalRequest, RelayChannel, RelayHeader, RelayRequest,
         node_data_client::NodeDataClient, relay_request::Part,
     },
-    tls::connect,
+    tls::connect_with,
 };
 use futures::StreamExt;
 use model::{Mac, MoveEnd, VmId};
@@ -26,9 +26,12 @@ use tokio::{
     time::timeout,
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, transport::Channel};
+use tonic::{
+    Status,
+    transport::{Channel, Endpoint},
+};
 
-use super::{Arrivals, CHUNKS_UNDER_WAY, collect, deliver};
+use super::{Arrivals, CHUNKS_UNDER_WAY, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, collect, deliver};
 use crate::{
     hypervisor::migration::{Destination, Route},
     trust::Trust,
@@ -111,7 +114,11 @@ pub async fn query_destination(
     vm: VmId,
 ) -> Result<(NodeDataClient<Channel>, Destination), DepartureError> {
     let (tls, epoch) = (trust.to_host(Some(end.node)), end.epoch);
-    let channel = connect(&end.address, &tls).map_err(|e| DepartureError::Destination(e.to_string()))?;
+    let tune = |it: Endpoint| {
+        let it = it.http2_keep_alive_interval(KEEPALIVE_INTERVAL).keep_alive_timeout(KEEPALIVE_TIMEOUT);
+        it.connect_timeout(ANSWER_LIMIT)
+    };
+    let channel = connect_with(&end.address, &tls, tune).map_err(|e| DepartureError::Destination(e.to_string()))?;
     let client = NodeDataClient::new(channel);
     let asked = DescribeArrivalRequest { vm: vm.to_string(), epoch };
     match timeout(ANSWER_LIMIT, client.clone().describe_arrival(asked)).await {
@@ -152,7 +159,8 @@ async fn attend(listener: UnixListener, client: NodeDataClient<Channel>, header:
 async fn carry(near: UnixStream, mut client: NodeDataClient<Channel>, header: RelayHeader) {
     let vm = header.vm.clone();
     if let Err(error) = join(near, &mut client, header).await {
-        tracing::debug!(vm, %error, "a connection of a guest that goes broke off");
+        // libvirt says only that its socket was closed.
+        tracing::info!(vm, %error, "a connection of an outgoing migration has ended");
     }
 }
 

@@ -40,9 +40,11 @@ pub struct Told {
 
 pub fn of_all(h: &Libvirt) -> Result<Vec<(VmId, GuestUsage)>> {
     let (stopped, mut guests, mut with_ceph) = (stopped::vms(h), h.marked()?, Vec::new());
-    // libvirt keeps the question waiting until the guest has started, and with it those about all other guests.
+    // libvirt keeps the question waiting until the guest has started or arrived, and with it those about all other guests.
     guests.retain(|(domain, mark)| {
-        !stopped.contains(&mark.vm) && domain.seen().is_ok_and(|seen| seen.is_on() && seen != Seen::Starting)
+        !stopped.contains(&mark.vm)
+            && !h.arrives(mark.vm).unwrap_or(false)
+            && domain.seen().is_ok_and(|seen| seen.is_on() && seen != Seen::Starting)
     });
     for (domain, mark) in &guests {
         if h.dirs.uses_ceph(mark.vm)? {
