@@ -221,7 +221,7 @@ fn whatever_breaks_in_the_middle_the_guest_stays_where_it_was() {
         let moved = thread::scope(|scope| {
             let moving = scope.spawn(|| here.migrate(VM, &destination, &cloud.route(), &job));
             wait("bytes are on their way", || job.progress().total_bytes > 0 || moving.is_finished());
-            assert_eq!(there.usage(), Ok(vec![]), "libvirt answers nothing about a guest that arrives");
+            assert_eq!(there.usage().unwrap(), vec![], "libvirt answers nothing about a guest that arrives");
             fault(departure, &job);
             moving.join().unwrap()
         });
