@@ -94,10 +94,12 @@ pub async fn in_a_bucket() -> Seen {
     })
     .await;
 
-    cloud.typed("backup create disk --wait");
+    let backup = &moved_to_bucket(&cloud, || {
+        cloud.typed("backup create disk --wait");
+        cloud.typed("backup list")[0]["digest"].as_str().unwrap().into()
+    })
+    .await;
     let full = cloud.typed("backup list")[0].clone();
-    let backup = full["digest"].as_str().unwrap();
-    files(&cloud, "images", backup, 0).await;
     cloud.typed("backup create disk --wait");
     let increment = cloud.typed("backup list")[1].clone();
     assert_eq!(increment["parent"], full["name"]);
@@ -107,8 +109,7 @@ pub async fn in_a_bucket() -> Seen {
     files(&cloud, "bucket", backup, 0).await;
     assert!(server.objects(backup).is_empty());
 
-    let digest = import(&cloud, "last", 1 << 20);
-    files(&cloud, "images", &digest, 0).await;
+    let digest = moved_to_bucket(&cloud, || import(&cloud, "last", 1 << 20)).await;
     let keepers = with_file(&cloud, "bucket", &digest);
     keepers.iter().for_each(|host| assert!(cloud.cluster.kill_agent(*host).unwrap()));
     run_on(&cloud, (0..3).find(|host| !keepers.contains(host)).unwrap(), "last").await;
@@ -129,6 +130,17 @@ pub async fn in_a_bucket() -> Seen {
     drop(server);
     cloud.stop().await;
     Seen::Reached(format!("all of it, with {}", String::from_utf8_lossy(&version.stdout).lines().next().unwrap_or("")))
+}
+
+/// Makes an image, and waits until it has left all disks; returns its digest. The uploads are held back until both hosts have it,
+/// because a file that is read after its upload stays for ten minutes.
+async fn moved_to_bucket(cloud: &TestCloud, make: impl FnOnce() -> String) -> String {
+    (0..3).for_each(|host| set_secret(cloud, host, "wrong"));
+    let digest = make();
+    files(cloud, "bucket", &digest, 2).await;
+    (0..3).for_each(|host| set_secret(cloud, host, "secret"));
+    files(cloud, "images", &digest, 0).await;
+    digest
 }
 
 fn set_secret(cloud: &TestCloud, host: usize, secret: &str) {
