@@ -107,3 +107,20 @@ fn an_exchange_by_udp_between_neighbours_ends_with_its_rule() {
     let arrives = iter::from_fn(|| goes.recv(&mut [0; 8]).ok()).any(|length| length == LATE.len());
     assert!(!arrives, "the server's answer has kept the port open");
 }
+
+/// Such a rule names no service, so only the ports show that the guest has not begun the connection.
+#[test]
+fn a_connection_to_a_migrated_guest_ends_with_a_rule_for_all_ports() {
+    let Some([one]) = lab() else { return };
+    let open = |traffic, arriving| {
+        let mut desired = on(1, &[11, 12]);
+        (desired.nics[0].lets_in, desired.nics[0].arriving) = (vec![Rule { traffic, from: Sender::Anyone }], arriving);
+        one.ensure(&[desired]);
+    };
+    open(Traffic::All, true);
+    let [server, neighbour] = [11, 12].map(|last| boot(&one, last));
+    let [stays, goes] = [80, 81].map(|port| neighbour.call(ip(11), &server.listen(port)));
+    assert!(stays.carries(0) && goes.carries(0));
+    open(WEB, false);
+    assert!(goes.is_cut() && stays.carries(0));
+}
