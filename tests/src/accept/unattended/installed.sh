@@ -45,8 +45,10 @@ update() {
   ! says cordoned t node list || fail 'a cordon is left'
   await is_mailed 'The update is done'
   ! is_mailed node-lost || fail 'a planned reboot was mailed as a loss'
-  echo "$((SECONDS - began)) s; the guest ran on; $failed of $(wc -l <"$dir/calls") calls failed; its longest write took ${waited}0 ms"
-  ((failed == 0 && waited <= 1000))
+  local seen
+  seen="$((SECONDS - began)) s; the guest ran on; $failed of $(wc -l <"$dir/calls") calls failed; its longest write took ${waited}0 ms"
+  ((failed == 0 && waited <= 1000)) || fail "$seen"
+  echo "$seen"
 }
 
 refusals() {
@@ -114,14 +116,17 @@ cut_power() {
 }
 
 stall() {
-  local usual tuned
+  local usual tuned seen
+  # Kept machines have the settings from an earlier run.
+  on 1 "$(manual ceph.md quick-ceph | awk '{ print "ceph config rm", $4, $5 }')"
   create victim
   read -ra usual <<<"$(cut_power)"
   on 1 "$(manual ceph.md quick-ceph)"
   read -ra tuned <<<"$(cut_power)"
   t vm delete victim
-  echo "stall ${usual[0]}0 ms, booted again after ${usual[1]} s (rack${usual[2]}); with the settings ${tuned[0]}0 ms and ${tuned[1]} s (rack${tuned[2]})"
-  ((tuned[0] <= 1500))
+  seen="stall ${usual[0]}0 ms, booted again after ${usual[1]} s (rack${usual[2]}); with the settings ${tuned[0]}0 ms and ${tuned[1]} s (rack${tuned[2]})"
+  ((tuned[0] <= 1500)) || fail "$seen"
+  echo "$seen"
 }
 
 # The machines share this one's CPUs, so a host is made small: its guests get one CPU, on which the writer comes last.
