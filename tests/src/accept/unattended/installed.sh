@@ -142,6 +142,8 @@ load() {
     on "$host" "taskset -ap 1 $pid"
   done
   on "$host" "chrt -a --idle -p 0 $pid"
+  # A kernel that groups tasks by session applies that policy only within the guest's own group.
+  on "$host" "[ ! -e /proc/$pid/autogroup ] || echo 19 >/proc/$pid/autogroup"
   began=$SECONDS
   until [ "$(host_of hog)" != "$(host_of writer)" ]; do
     ((SECONDS - began <= 360)) || fail "no move: $(t vm top)"
