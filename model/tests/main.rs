@@ -1,6 +1,7 @@
 //! The tests of the model through its public interface, as one program.
 
 mod golden;
+mod leases;
 mod property;
 mod rebuilding;
 mod refusals;
