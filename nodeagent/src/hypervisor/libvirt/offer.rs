@@ -64,7 +64,7 @@ pub fn offer(h: &Libvirt) -> Result<Offer> {
         uuid,
         tpm: tpm::is_installed() && takes_external_tpm(&xml),
         secure_boot: template.is_some_and(|it| secure_boot::is_enrolled(&it)),
-        cpu_flags: if is_kvm { flags_of_host(h, &xml)? } else { CpuFlags::default() },
+        cpu_flags: if is_kvm { flags_of_host(&h.connection, &xml)? } else { CpuFlags::default() },
         address_bits: is_kvm.then(address_bits).flatten().unwrap_or(0),
         accelerator: h.trials.accelerator,
         time_zone: time_zone().unwrap_or_default(),
@@ -74,10 +74,14 @@ pub fn offer(h: &Libvirt) -> Result<Offer> {
 }
 
 /// libvirt describes the host as a model and the differences from it, so the model's own flags have to be asked for.
-fn flags_of_host(h: &Libvirt, capabilities: &str) -> Result<CpuFlags> {
-    let Some(cpu) = host_model(capabilities) else { return Ok(CpuFlags::default()) };
-    let expanded = h.connection.get()?.baseline_cpu(&[&cpu], virt::sys::VIR_CONNECT_BASELINE_CPU_EXPAND_FEATURES);
-    Ok(cpu_flags(&cpu, &expanded.unwrap_or_default()))
+fn flags_of_host(connection: &Connection, capabilities: &str) -> Result<CpuFlags> {
+    let Some((model, differences)) = host_model(capabilities) else { return Ok(CpuFlags::default()) };
+    let cpu = format!("<cpu><arch>x86_64</arch><model>{model}</model></cpu>");
+    let connect = connection.get()?;
+    let expanded = connect
+        .baseline_cpu(&[&cpu], virt::sys::VIR_CONNECT_BASELINE_CPU_EXPAND_FEATURES)
+        .map_err(|e| connection.explain(&connect, "asking for CPU flags", e))?;
+    Ok(cpu_flags(differences, &expanded))
 }
 
 fn address_bits() -> Option<u8> {
@@ -87,4 +91,29 @@ fn address_bits() -> Option<u8> {
 
 fn time_zone() -> Option<String> {
     Some(fs::read_link("/etc/localtime").ok()?.to_str()?.split_once("zoneinfo/")?.1.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// libvirt's test driver has the same CPU models as its QEMU driver, and expands them by the same code.
+    #[test]
+    fn the_flags_of_a_host_are_those_of_its_model_with_the_differences() {
+        let connection = Connection::new("test:///default").unwrap();
+        let flags = |model: &str| {
+            let xml = format!(
+                "<cpu><mode name='host-model' supported='yes'><model fallback='forbid'>{model}</model>
+                <feature policy='require' name='md-clear'/><feature policy='require' name='mds-no'/>
+                <feature policy='disable' name='pcid'/></mode>
+                <mode name='custom'><feature policy='require' name='stibp'/></mode></cpu>"
+            );
+            flags_of_host(&connection, &xml).expect(model).names().collect::<Vec<_>>()
+        };
+        assert_eq!(flags("Cascadelake-Server"), ["spec-ctrl", "ssbd", "md-clear"]);
+        assert_eq!(flags("EPYC-Rome"), ["md-clear", "ibpb", "amd-stibp"]);
+        for model in connection.get().unwrap().cpu_models_names("x86_64", 0).unwrap() {
+            assert!(flags(&model).contains(&"md-clear"), "{model}");
+        }
+    }
 }
