@@ -26,8 +26,9 @@ echo localhost >root/etc/hostname
 echo '127.0.0.1 localhost' >root/etc/hosts
 ln -sf ../run/systemd/resolve/stub-resolv.conf root/etc/resolv.conf
 echo 'LABEL=root / ext4 rw,discard 0 1' >root/etc/fstab
+# QEMU 7.2's emulation of cmpxchg16b can put garbage into the flags, which crashes the kernel.
 install -Dm644 /dev/stdin root/boot/grub/grub.cfg <<'END'
-linux /vmlinuz root=LABEL=root ro console=ttyS0,115200
+linux /vmlinuz root=LABEL=root ro console=ttyS0,115200 clearcpuid=cx16
 initrd /initrd.img
 boot
 END
