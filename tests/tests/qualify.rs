@@ -18,6 +18,7 @@ jepsen:
 	@[ "$$ONLY" != third ] || [ ! -e $$OUTSIDE/hang ] || { echo $$$$ >$$OUTSIDE/pid; exec sleep 600; }
 	@[ "$$ONLY" != first ] || [ ! -e bug ] || { echo 'register BROKEN in /tmp/some/where'; exit 1; }
 	@[ "$$ONLY" != first ] || [ ! -e $$OUTSIDE/unknown ] || exit 3
+	@[ "$$ONLY" != first ] || [ ! -e $$OUTSIDE/lines ] || { cat $$OUTSIDE/lines; exit 1; }
 	@[ "$$ONLY" != first ] || [ ! -e $$OUTSIDE/skip ] || echo 'links: not root' >>$$TREFOIL_SKIPPED
 "#;
 
@@ -123,6 +124,19 @@ fn a_bug_turns_the_page_red_and_its_seed_runs_first_at_the_next_commit() {
     let (status, ran) = project.qualify(&[]);
     assert_eq!((status, &ran[0], ran.len()), (0, &failed[0], 3));
     assert!(!project.page().contains("FAIL"));
+}
+
+#[test]
+fn the_page_has_every_missed_line_with_its_figure() {
+    let project = Project::new();
+    let bar = "a long bar ".repeat(20);
+    project.write(
+        "lines",
+        &format!("speed | {bar} | 3 times | MISSED\nsize | 2 | 1 | reached\ndata | 0 | 7 lost | MISSED\n"),
+    );
+    assert_eq!(project.qualify(&["--only", "first"]).0, 1);
+    let page = project.page();
+    assert!(page.contains("3 times") && page.contains("7 lost") && !page.contains("reached"), "{page}");
 }
 
 #[test]
