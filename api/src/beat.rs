@@ -34,8 +34,8 @@ const HEADER_BYTES: usize = 12;
 const MAC_BYTES: usize = 32;
 /// Longest encoding of a heartbeat without its machines, in bytes. The terms are: the guard flag (1), five integers (10 each), the
 /// option tag (1), `part` and `parts` (5 each), the node status (158), the list length (3) and the lengths of the beat
-/// and its part (2 each).
-const FIXED_BODY_BYTES: usize = 1 + 50 + 1 + 10 + 158 + 3 + 4;
+/// and its part (2 each), and the vitals behind an empty list of samples (32).
+const FIXED_BODY_BYTES: usize = 1 + 50 + 1 + 10 + 158 + 3 + 4 + 32;
 /// Bytes of a datagram that are left for machines.
 const VM_BUDGET_BYTES: usize = MAX_DATAGRAM_BYTES - HEADER_BYTES - MAC_BYTES - FIXED_BODY_BYTES;
 
@@ -71,6 +71,7 @@ pub struct Beat {
     pub status: Option<StatusPart>,
     /// Samples for the series. They travel in the heartbeats without a status, which have the room.
     pub samples: Vec<Sample>,
+    pub vitals: model::vitals::AgentVitals,
 }
 
 /// The host's status, and that of a part of its machines.
@@ -97,6 +98,10 @@ pub struct Ack {
     pub leader: bool,
     /// The lease, set by a leader whose leadership is confirmed. It lets the host keep running machines that must not run twice.
     pub grant: Option<Grant>,
+    /// The leader's Raft term; 0 from another controller, and before release 0.3.0.
+    pub term: u64,
+    /// The generation that the host's session should have brought; 0 if the leader does not expect that yet.
+    pub generation: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

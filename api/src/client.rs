@@ -33,6 +33,7 @@ use crate::{
 
 mod attempts;
 mod backup_files;
+mod detour;
 pub mod images;
 mod quorum;
 mod retry;
@@ -93,6 +94,7 @@ struct Shared {
 struct Endpoint {
     name: String,
     channel: Channel,
+    health: Arc<detour::EndpointHealth>,
 }
 
 impl Client {
@@ -104,7 +106,7 @@ impl Client {
         let mut authorization = MetadataValue::try_from(format!("Bearer {}", token.trim()))
             .map_err(|_| ApiError::invalid("the token has characters that no token has"))?;
         authorization.set_sensitive(true);
-        let endpoints = open(endpoints, &tls::client_tls_ca(ca_pem).judged(tls::none_of_the_past()))?;
+        let endpoints = open(endpoints, ca_pem, &tls::none_of_the_past())?;
         let shared =
             Arc::new(Shared { endpoints, preferred: AtomicUsize::new(0), leader: AtomicUsize::new(0), authorization });
         Ok(Self {
@@ -312,10 +314,10 @@ async fn ask_to_join(role: JoinRole, body: proto::JoinRequest, deadline: Duratio
         let how = format!("'trefoil quorum token --role {wanted}' makes the right one");
         return Err(ApiError::new("bad-join-token", format!("the token is for the role {is}, not {wanted}; {how}")));
     }
-    let endpoints = open(&token.controllers, &tls::client_tls_ca(&token.ca_pem))?;
+    let endpoints = open(&token.controllers, &token.ca_pem, &(Arc::new(|_: &_| Ok(())) as tls::Judge))?;
     let mut retry = Retry::new(endpoints.len(), deadline, Asked::Join);
     loop {
-        let (Endpoint { name, channel }, limit) = (&endpoints[retry.attempt() % endpoints.len()], retry.limit());
+        let (Endpoint { name, channel, .. }, limit) = (&endpoints[retry.attempt() % endpoints.len()], retry.limit());
         let mut stub = JoinClient::new(channel.clone()).max_decoding_message_size(MAX_REPLY_BYTES);
         let mut request = Request::new(body.clone());
         request.set_timeout(limit);
@@ -334,13 +336,19 @@ async fn ask_to_join(role: JoinRole, body: proto::JoinRequest, deadline: Duratio
     }
 }
 
-fn open(endpoints: &[String], tls: &tls::ClientTls) -> Result<Vec<Endpoint>, ApiError> {
+fn open(endpoints: &[String], ca_pem: &str, judge: &tls::Judge) -> Result<Vec<Endpoint>, ApiError> {
     if endpoints.is_empty() {
         return Err(ApiError::invalid("no controller endpoint is known"));
     }
     let open = |name: &String| {
-        let channel = tls::connect(name, tls).map_err(|e| ApiError::invalid(e.to_string()))?;
-        Ok(Endpoint { name: name.clone(), channel })
+        let health = Arc::<detour::EndpointHealth>::default();
+        let (judge, noted) = (judge.clone(), health.clone());
+        let tls = tls::client_tls_ca(ca_pem).judged(Arc::new(move |holder| {
+            noted.was_connected.store(true, Ordering::Relaxed);
+            judge(holder)
+        }));
+        let channel = tls::connect(name, &tls).map_err(|e| ApiError::invalid(e.to_string()))?;
+        Ok(Endpoint { name: name.clone(), channel, health })
     };
     // One malformed entry must not hide the controllers that can be called.
     let (usable, malformed): (Vec<Result<_, ApiError>>, Vec<_>) = endpoints.iter().map(open).partition(Result::is_ok);

@@ -10,6 +10,9 @@ use crate::resolver;
 /// Timeout of the probe. It allows for one retransmission of a lost SYN, which happens after a second.
 const PATIENCE: Duration = Duration::from_millis(1500);
 
+/// Fills even a jumbo frame, so a request with it gets no answer behind a wrong MTU. HTTP/2 does not compress this letter.
+pub const PADDING: &[u8] = &[b'X'; 9_100];
+
 /// Checks that `address` accepts a TCP connection.
 ///
 /// # Errors

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 /// Encoding that both sides use.
 pub use model::format::encode;
-pub use standby::Standby;
+pub use standby::{Standby, answers_padded_call};
 
 mod standby;
 

@@ -1,6 +1,6 @@
 //! A controller's own configuration, `controller.toml` in its data directory. Its identity is kept in other files.
 
-use std::{io::Write, net::SocketAddr, path::Path};
+use std::{collections::BTreeMap, io::Write, net::SocketAddr, path::Path};
 
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
@@ -64,6 +64,9 @@ pub(crate) struct Config {
     /// A trial restore: it calls no host, plans nothing and admits nobody.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub trial: bool,
+    /// New addresses of members, by names such as `controller-2`. Their keys prove who answers there.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub addresses: BTreeMap<String, String>,
 }
 
 pub(crate) fn snapshot_every() -> u64 {
@@ -79,7 +82,20 @@ impl Config {
             Ok(false) => format!("{} is not the data directory of a controller (init or join first)", data.display()),
             _ => format!("cannot read {}", path.display()),
         })?;
-        toml::from_str(&text).with_context(|| format!("{} is not valid", path.display()))
+        let mut config: Self = toml::from_str(&text).with_context(|| format!("{} is not valid", path.display()))?;
+        for (name, address) in &mut config.addresses {
+            *address = address.trim().to_owned();
+            let has_port = address.rsplit_once(':').is_some_and(|(host, port)| {
+                !host.is_empty() && !host.contains(['/', ' ']) && port.parse::<u16>().is_ok()
+            });
+            if name.parse::<model::ControllerId>().is_err() || !has_port {
+                bail!(
+                    "{}: [addresses] has {name} = \"{address}\", but needs lines like controller-2 = \"192.0.2.12:7470\"",
+                    path.display()
+                );
+            }
+        }
+        Ok(config)
     }
 
     /// Writes the file, which must come after all others. A data directory without it is incomplete, and may be set up again.

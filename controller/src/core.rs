@@ -287,8 +287,15 @@ impl Core {
 
     /// Returns the controllers' addresses from the state. Unlike the quorum's membership, they are known right after a start.
     pub fn addresses(&self) -> Vec<String> {
+        // The members have the addresses that `controller.toml` replaces.
+        let members = self.replica.members();
         let listed = |state: &State| {
-            state.controllers().values().filter(|row| !row.removed).map(|row| row.address.clone()).collect()
+            state
+                .controllers()
+                .values()
+                .filter(|row| !row.removed)
+                .map(|row| members.get(&row.id).unwrap_or(&row.address).clone())
+                .collect()
         };
         self.replica.read(listed)
     }

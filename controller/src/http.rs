@@ -45,6 +45,7 @@ mod aws;
 mod backup_files;
 mod condition;
 mod connection_limits;
+mod contended;
 mod image;
 mod listen;
 mod openapi;
@@ -237,8 +238,14 @@ impl Api {
         let omitted = rules.and_then(|rules| rules.metadata(&asked.given));
         let omitted = omitted.map(HeaderValue::try_from).transpose();
         let omitted = omitted.map_err(|_| ApiError::internal("the name of a field is not ASCII"))?;
-        let message = prost::Message::encode_to_vec(&asked.message);
-        self.send_all(method, [token, id, at, revision, omitted.as_ref()], stream::iter([message.into()])).await
+        let headers = [token, id, at, revision, omitted.as_ref()];
+        let message = stream::iter([Bytes::from(prost::Message::encode_to_vec(&asked.message))]);
+        match self.send_all(method, headers, message.clone()).await {
+            Err(error) if contended::is_outdated(&error) => {
+                contended::ask_leader(&self.core, method, with_headers(message, headers)).await.unwrap_or(Err(error))
+            }
+            answer => answer,
+        }
     }
 
     /// Works like `send`, with any number of messages. `headers`: those of `send_request`, then the fields that are left out.
@@ -248,12 +255,7 @@ impl Api {
         headers: [Option<&HeaderValue>; 5],
         messages: impl Stream<Item = Bytes> + Send + 'static,
     ) -> Result<Streaming<Bytes>, ApiError> {
-        let mut request = tonic::Request::new(messages);
-        for (key, value) in [TOKEN_KEY, REQUEST_KEY, AT_KEY, IF_REVISION_KEY, OMIT_KEY].into_iter().zip(headers) {
-            if let Some(value) = value.and_then(|value| value.to_str().ok()?.parse().ok()) {
-                request.metadata_mut().insert(key, value);
-            }
-        }
+        let request = with_headers(messages, headers);
         self.hand_over(method, request).await
     }
 
@@ -455,3 +457,13 @@ pub(crate) fn status_of(error: &ApiError) -> StatusCode {
 
 #[cfg(test)]
 pub(crate) mod tests;
+
+fn with_headers<T>(messages: T, headers: [Option<&HeaderValue>; 5]) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(messages);
+    for (key, value) in [TOKEN_KEY, REQUEST_KEY, AT_KEY, IF_REVISION_KEY, OMIT_KEY].into_iter().zip(headers) {
+        if let Some(value) = value.and_then(|value| value.to_str().ok()?.parse().ok()) {
+            request.metadata_mut().insert(key, value);
+        }
+    }
+    request
+}

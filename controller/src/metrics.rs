@@ -47,6 +47,17 @@ pub(crate) async fn scrape(core: &Core, with_machines: bool) -> String {
     ] {
         all.0.register(name, help, ConstGauge::new(value));
     }
+    let vitals = core.replica.vitals();
+    for (name, help, micros) in [
+        ("log_sync_seconds", "Duration of the last sync of the log", vitals.sync_micros),
+        (
+            "log_commit_wait_seconds",
+            "Time for which entries have waited, and none was committed",
+            1000 * vitals.commit_wait_millis,
+        ),
+    ] {
+        all.0.register(name, help, ConstGauge::new(micros as f64 / 1e6));
+    }
     health(core, &mut all).await;
     let mut vms = Status::ALL.map(|status| (status, 0));
     let (now, mut oldest) = (core.replica.now(), 0);

@@ -37,7 +37,7 @@ use crate::{
         session::Sessions,
     },
     http,
-    leader::{autoscaler, plan_loop},
+    leader::{autoscaler, fitness, plan_loop},
     listen::{acceptor, health},
     service,
     setup::{init::replica_config, rebuild},
@@ -136,6 +136,8 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     beats.handle().spawn(heartbeats::confirm(core.clone()));
     if !config.trial {
         tokio::spawn(plan_loop::lead(core.clone()));
+        tokio::spawn(fitness::measure(core.clone()));
+        tokio::spawn(fitness::resign_when_unfit(core.clone()));
         autoscaler::start(&core, &args.data.join("api.sock"))?;
         crate::unattended::start(&core);
         tokio::spawn(crate::core::cloud_keys::follow(core.clone()));

@@ -8,6 +8,7 @@ use crate::core::Core;
 
 mod alerts;
 mod offsite;
+mod outage;
 mod outbox;
 mod runs;
 

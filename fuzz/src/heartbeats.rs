@@ -63,10 +63,20 @@ pub fn seeds() -> Vec<Vec<u8>> {
         unanswered_millis: 80,
         status,
         samples: Vec::new(),
+        vitals: Default::default(),
     };
     let parts = beat::split_status(&NodeStatus::default(), &(1..50).map(vm).collect::<Vec<_>>());
     let beats = parts.into_iter().map(Some).chain([None]).map(|status| beat::encode(&beat(status), &KEY));
-    let ack = Ack { node, seq, nonce, boottime_nanos, leader: true, grant: Some(Grant { age_nanos: 5 }) };
+    let ack = Ack {
+        node,
+        seq,
+        nonce,
+        boottime_nanos,
+        leader: true,
+        grant: Some(Grant { age_nanos: 5 }),
+        term: 2,
+        generation: 3,
+    };
     let without_mac = |datagram: Vec<u8>| datagram[..datagram.len() - blake3::OUT_LEN].to_vec();
     beats.chain([beat::encode_ack(&ack, &KEY)]).map(|datagram| without_mac(datagram.expect("it fits"))).collect()
 }

@@ -11,8 +11,8 @@ pub use tracker::{Open, Tracker};
 /// Two nightly backups in a row are missing after this time.
 const BACKUP_OVERDUE_MILLIS: u64 = 50 * 3_600_000;
 
-/// The kinds of alerts and events that mean an outage or lost data. All others are warnings.
-pub const CRITICAL: [&str; 15] = [
+/// The kinds of alerts and events that mean an outage or lost data. Others are warnings, unless [`Alert::critical`] is set.
+pub const CRITICAL: [&str; 16] = [
     "no-quorum",
     "states-differ",
     "quorum-went-back",
@@ -28,10 +28,15 @@ pub const CRITICAL: [&str; 15] = [
     "run-failed",
     "vm-lost-writes",
     "state-broken",
+    "host-went-back",
 ];
 
+/// `apply` filters and sorts by these lists, so it must use the part that the released versions have. New kinds go at the ends.
+pub(crate) const CRITICAL_AT_LEVEL_3: &[&str] = CRITICAL.split_at(15).0;
+pub(crate) const KINDS_AT_LEVEL_3: &[&str] = KINDS.split_at(61).0;
+
 /// Every kind of alert.
-pub const KINDS: [&str; 61] = [
+pub const KINDS: [&str; 68] = [
     "no-quorum",
     "controller-unreachable",
     "states-differ",
@@ -93,6 +98,13 @@ pub const KINDS: [&str; 61] = [
     "offsite-drill",
     "offsite-superseded",
     "offsite-unsettled",
+    "controller-disk",
+    "controller-link",
+    "controller-host-link",
+    "node-disk",
+    "node-unstable",
+    "node-starts-fail",
+    "host-went-back",
 ];
 
 /// A condition that needs a person.
@@ -104,13 +116,15 @@ pub struct Alert {
     pub id: String,
     pub what: String,
     pub remedy: String,
+    /// It means an outage or lost data.
+    pub critical: bool,
 }
 
 impl Alert {
     /// Makes an alert about the whole cloud.
     pub fn new(kind: &'static str, what: impl Into<String>, remedy: impl Into<String>) -> Self {
         debug_assert!(KINDS.contains(&kind), "{kind}");
-        Self { kind, id: String::new(), what: what.into(), remedy: remedy.into() }
+        Self { kind, id: String::new(), what: what.into(), remedy: remedy.into(), critical: CRITICAL.contains(&kind) }
     }
 }
 

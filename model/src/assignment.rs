@@ -28,6 +28,7 @@ pub mod delta;
 mod devices;
 mod display;
 mod image;
+mod leaving;
 mod leftover;
 mod metadata;
 mod names;
@@ -137,6 +138,8 @@ pub struct DesiredVm {
     /// The images that data disks are made from, by the disks' numbers. Empty once the VM has run.
     pub disk_images: Vec<(u64, DesiredImage)>,
     pub metadata: Box<DesiredMetadata>,
+    /// This placement has run, so its disk must exist, whatever the host remembers.
+    pub has_run: bool,
 }
 
 /// A requested copy of the VM's disk.
@@ -301,32 +304,6 @@ impl State {
         self.rehearsing_on(node.id).filter_map(|image| self.desired_rehearsal(node, image)).collect()
     }
 
-    /// Selects the guests that must leave the host. `held` maps each guest on the host to its epoch. Uncertain cases are left out.
-    pub fn leaving(&self, node: NodeId, held: &BTreeMap<VmId, u64>) -> BTreeMap<VmId, Leaving> {
-        let leaves = |(vm, epoch): (&VmId, &u64)| {
-            let why = self.why_it_leaves(node, *vm, *epoch)?;
-            Some((*vm, Leaving { epoch: *epoch, why }))
-        };
-        held.iter().filter_map(leaves).collect()
-    }
-
-    fn why_it_leaves(&self, node: NodeId, vm: VmId, epoch: u64) -> Option<Why> {
-        let Some(row) = self.vms().get(&vm) else {
-            let orphans = self.quorum().rebuilding.as_ref().and_then(|open| open.orphans.get(&node));
-            let unknown = orphans.is_some_and(|orphans| orphans.contains_key(&vm)) || vm.0 > self.cluster().last_vm;
-            return (!unknown).then_some(Why::Deleted);
-        };
-        match row.placement {
-            _ if row.hosts().any(|host| host == node) => None,
-            // After a rebuilding the host may know a later placement than the state does.
-            Some(placement) => {
-                let certain = placement.epoch > epoch || self.quorum().rebuilding.is_none();
-                certain.then_some(Why::Elsewhere(placement.epoch))
-            }
-            None => Some(Why::Taken),
-        }
-    }
-
     fn desired_vm(&self, node: &Node, vm: &Vm) -> Option<DesiredVm> {
         let image = self.desired_base(node, vm)?;
         let placement = vm.placement?;
@@ -382,6 +359,7 @@ impl State {
             ssh_keys: vm.ssh_keys.clone(),
             user_data: vm.user_data.clone(),
             metadata: self.desired_metadata(vm),
+            has_run: own && self.has_run_on_local_disk(vm),
             password_hash: vm.password_hash.clone(),
             deleted: own && vm.wanted == Wanted::Deleted,
             directs: self.directed_by(vm.id).map(|balancer| self.desired_director(balancer, vm.id)),

@@ -8,6 +8,7 @@ use std::fmt;
 
 use crate::alert::Alert;
 
+pub(crate) use applied::cannot_see_guests;
 pub use applied::doubt_about_traffic;
 pub use balancer::of_balancer;
 pub use capacity::of_loaded_node;
@@ -25,6 +26,7 @@ mod applied;
 mod balancer;
 mod capacity;
 mod controller;
+mod controller_work;
 mod image;
 mod network;
 mod node;

@@ -56,6 +56,7 @@ pub mod table;
 pub mod telemetry;
 pub mod traffic;
 pub mod value;
+pub mod vitals;
 
 pub use access::{CallRight, Right};
 pub use apply::Applied;

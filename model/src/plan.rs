@@ -4,7 +4,10 @@
 //! Each planner is a small, stateless, pure function. It finds its work through the state's indexes and proposes at most one
 //! batch, so that a burst neither floods the log nor delays the other planners.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use crate::{
     BalancerCommand, Command, Node, NodeCommand, NodeId, NodeState, State, Telemetry, Timestamp, Vm, VmCommand, VmId,
@@ -19,6 +22,7 @@ mod explain;
 mod gateways;
 mod invoice;
 mod jobs;
+pub mod leadership;
 pub mod load;
 pub mod moves;
 mod ranking;
@@ -100,7 +104,7 @@ pub fn work(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command
     if recoverable(state).next().is_some() {
         return commands;
     }
-    commands.extend(place(state, &mut ranking));
+    commands.extend(place(state, &mut ranking, now));
     commands.extend(moves::due(state, now, &mut ranking));
     // VMs take precedence over rehearsals. Place no rehearsal if this plan reserves capacity for VMs, because the state does not
     // show that yet.
@@ -113,7 +117,9 @@ pub fn work(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command
 /// expired.
 fn silence(state: &State, telemetry: &Telemetry) -> Vec<Command> {
     let limit = state.setting(setting::NODE_SILENCE).saturating_mul(1_000_000);
-    let rose_lately = telemetry.rose_lately(state.setting(setting::NODE_RETURN).saturating_mul(1_000_000));
+    let return_nanos = state.setting(setting::NODE_RETURN).saturating_mul(1_000_000);
+    let rose_lately = telemetry.rose_lately(return_nanos);
+    let outage_end = telemetry.quorum_missing_at.filter(|at| telemetry.clock.saturating_sub(*at) < return_nanos);
     let judge = |node: &Node| {
         let Node { id, incarnation, state, .. } = *node;
         if matches!(state, NodeState::Joined | NodeState::Lost) {
@@ -127,8 +133,8 @@ fn silence(state: &State, telemetry: &Telemetry) -> Vec<Command> {
         let silent = |last: u64| !is_heard(last.max(telemetry.leader_since));
         // A node that is about to be declared lost gets no lease until the quorum has decided.
         let condemned = heard.is_some_and(|heard| heard.condemned == Some(incarnation));
-        // A node that lost its power together with the controllers is still booting.
-        let booting = rose_lately && last == 0;
+        // A node that lost its power together with the controllers is still booting. So may its switch be.
+        let booting = (rose_lately && last == 0) || outage_end.is_some_and(|end| last <= end);
         if (silent(last) || condemned) && !booting && telemetry.may_give_away(id) {
             return Some(Command::Node(NodeCommand::DeclareLost { node: id, incarnation }));
         }
@@ -223,18 +229,27 @@ fn advances(state: &State, telemetry: &Telemetry, vm: &crate::Vm) -> bool {
 }
 
 /// Places each waiting VM on the least loaded node with room, or records why there is no such node. Tenants are served round-robin.
-fn place(state: &State, ranking: &mut LoadRanking) -> Vec<Command> {
+fn place(state: &State, ranking: &mut LoadRanking, now: Timestamp) -> Vec<Command> {
+    // VMs that still have their disk on a lost host take their turns too.
+    let on_lost_hosts = state.index.lost_nodes.iter().flat_map(|node| state.vms_on_node(*node));
+    let released: BTreeMap<VmId, Vm> =
+        on_lost_hosts.filter_map(|vm| Some((vm.id, state.as_released(now, vm)?))).collect();
+    let mut queue = Cow::Borrowed(&state.index.unplaced);
+    released.values().for_each(|vm| queue.to_mut().insert(vm));
     // Cache refusals: free capacity only shrinks during a plan, so later VMs with the same requirements would be refused too.
     let mut refused: BTreeMap<Need, String> = BTreeMap::new();
     let mut commands = Vec::new();
-    let mut served = state.index.unplaced.served(state.cluster().last_served);
+    let mut served = queue.served(state.cluster().last_served);
     // Place directors of load balancers before all other VMs, because many VMs are useless without their director.
     let directs = |id: &VmId| state.directed_by(*id).is_some();
     let mut directors = state.index.unplaced.foremost.iter().copied().filter(directs).take(PLACED);
     for _ in 0..LOOKED_AT {
         let next = directors.next().map(|id| (id, None)).or_else(|| served.next().map(|(id, kind)| (id, Some(kind))));
         let Some((id, kind)) = next.filter(|_| commands.len() < PLACED) else { break };
-        let Some(vm) = state.vms().get(&id).filter(|_| kind.is_none() || !directs(&id)) else { continue };
+        let Some(vm) = released.get(&id).or_else(|| state.vms().get(&id)).filter(|_| kind.is_none() || !directs(&id))
+        else {
+            continue;
+        };
         let need = state.need(vm);
         if ranking.rehomes(&need) {
             continue;

@@ -241,13 +241,15 @@ impl Observed {
         let kept = self.records.get(&desired.vm).filter(|kept| kept.epoch == desired.epoch);
         let existed = self.guest(desired).is_some_and(|guest| guest.epoch == desired.epoch);
         let rebooted = if existed { desired.reboots } else { 0 };
-        kept.copied().unwrap_or(VmRecord {
+        let record = kept.copied().unwrap_or(VmRecord {
             epoch: desired.epoch,
             rebooted,
             existed,
             ran: existed,
             ..VmRecord::default()
-        })
+        });
+        // The journal lies beside the disks, and goes back in time with them.
+        VmRecord { existed: record.existed || desired.has_run, ran: record.ran || desired.has_run, ..record }
     }
 
     /// Returns the failure that keeps a VM from its desired state, if it is worth reporting. It may be the VM's own failure or that

@@ -12,11 +12,13 @@ use crate::{
 };
 
 pub use bottleneck::{Bottleneck, Limits};
+pub use contact::Contact;
 pub use drift::{Drift, Fitness, Rate};
 pub use sample::{CardUse, Metric, SAMPLE_MILLIS, Sample, Subject, Unit, Values};
 pub use saturation::{SATURATED_NANOS, Saturation};
 
 mod bottleneck;
+mod contact;
 pub(crate) mod demand;
 mod drift;
 mod sample;
@@ -26,6 +28,9 @@ mod saturation;
 const STATUS_COUNTS_NANOS: u64 = 7_000_000_000;
 /// Time without a status that ends a saturation. A saturated host may well miss a few.
 const FORGOTTEN_NANOS: u64 = 60_000_000_000;
+
+/// Greetings without a heartbeat that put a loss off; a session has two. A host that only opens sessions has no lease.
+const MAX_GREETINGS: u8 = 4;
 
 /// Telemetry by node. Times are nanoseconds of this controller's CLOCK_BOOTTIME, which nobody steps.
 #[derive(Clone, Debug, Default)]
@@ -43,6 +48,8 @@ pub struct Telemetry {
     pub voters: Vec<Option<u64>>,
     /// The newest space of each Ceph pool, with the time at which it was heard.
     pub pools: BTreeMap<crate::StoragePoolId, (PoolSpace, u64)>,
+    /// The last time at which this controller had been without a quorum for seconds.
+    pub quorum_missing_at: Option<u64>,
 }
 
 impl Telemetry {
@@ -64,7 +71,8 @@ impl Telemetry {
     pub fn condemn(&mut self, node: NodeId, incarnation: u64) -> bool {
         let may = self.may_give_away(node);
         if may {
-            self.nodes.entry(node).or_default().condemned = Some(incarnation);
+            let heard = self.nodes.entry(node).or_default();
+            (heard.condemned, heard.greetings) = (Some(incarnation), 0);
         }
         may
     }
@@ -88,6 +96,7 @@ impl Telemetry {
             return None;
         }
         heard.at = clock;
+        heard.greetings = 0;
         self.grant(node, incarnation, standing)
     }
 
@@ -206,7 +215,10 @@ impl Telemetry {
     /// Records that a session of the node opens: its silence is counted from now.
     pub fn greet(&mut self, node: NodeId) {
         let heard = self.nodes.entry(node).or_default();
-        (heard.at, heard.answered) = (self.clock, Some(self.clock));
+        heard.greetings = heard.greetings.saturating_add(1);
+        if heard.greetings <= MAX_GREETINGS {
+            (heard.at, heard.answered) = (self.clock, Some(self.clock));
+        }
     }
 
     /// Begins a term as leader.
@@ -229,6 +241,9 @@ pub struct Heard {
     pub condemned: Option<u64>,
     pub incarnation: u64,
     pub drift: Drift,
+    pub contact: Contact,
+    /// Greetings since the last heartbeat or loss.
+    pub greetings: u8,
     pub status: NodeStatus,
     /// The time at which the status arrived.
     pub status_at: u64,
@@ -444,5 +459,10 @@ mod tests {
         assert!(telemetry.may_give_away(NODE));
         telemetry.greet(NODE);
         assert!(!telemetry.may_give_away(NODE), "it has just said hello");
+        for _ in 0..MAX_GREETINGS {
+            telemetry.clock += LONG;
+            telemetry.greet(NODE);
+        }
+        assert!(telemetry.may_give_away(NODE), "hellos without heartbeats do not count for ever");
     }
 }

@@ -257,6 +257,7 @@ pub async fn run_in(
     let known = controllers_of(&dir.path)?;
     let leases = Arc::new(Leases::open(&dir.path).context("the page of the guard cannot be used")?);
     let (view, outbox) = (Arc::new(View::default()), Arc::new(Outbox::default()));
+    view.attachment.vitals.start(&dir.path)?;
     let trust = Trust::open(&config.data, member.identity.clone())?;
     let address = config.advertise.unwrap_or(member.address);
     let bucket = config.bucket.map(|s3| Bucket::open(s3, &member.cluster, member.node, &dir.path)).transpose()?;

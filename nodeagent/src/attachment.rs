@@ -17,6 +17,7 @@ pub struct Attachment {
     known: Mutex<Known>,
     /// Wakes the survey when a copy is first heard of.
     pub copied: Notify,
+    pub vitals: std::sync::Arc<crate::vitals::Vitals>,
 }
 
 #[derive(Default)]
@@ -55,6 +56,10 @@ impl Attachment {
 
     pub fn time(&self) -> Option<CloudTime> {
         self.known().time
+    }
+
+    pub fn is_in_session(&self) -> bool {
+        self.known().apart_since.is_none()
     }
 
     pub fn lacks_session(&self) -> bool {

@@ -28,7 +28,7 @@ use tokio::{
 
 use crate::clock;
 use sender::Content;
-pub use sender::{AgentSender, BeatSender, GuardSender};
+pub use sender::{AgentSender, BeatSender, GuardSender, Leader};
 
 mod sender;
 
@@ -107,6 +107,7 @@ impl Beats {
                 unanswered_millis: unanswered / NANOS_PER_MILLI,
                 status: content.status.clone(),
                 samples: content.samples.clone(),
+                vitals: self.sender.vitals(address, unanswered / NANOS_PER_MILLI),
             };
             let sent = match encode(&beat, &key) {
                 Ok(datagram) => sockets.send(&datagram, address).await.map_err(|error| error.to_string()),
@@ -125,7 +126,7 @@ impl Beats {
         if ack.node != self.node {
             return;
         }
-        let Ack { seq, nonce, boottime_nanos: sent_at, leader, grant, .. } = ack;
+        let Ack { seq, nonce, boottime_nanos: sent_at, leader, grant, term, generation, .. } = ack;
         let answer = Answer { seq, sent_at, nonce, grant };
         let incarnation = self.sender.incarnation();
         if let Some(until) = target.tracker.granted(&answer, incarnation) {
@@ -134,7 +135,7 @@ impl Beats {
         if target.tracker.heard(&answer) {
             target.has_answered = true;
             target.addresses.rotate_left(at);
-            self.sender.heard(leader.then_some(target.addresses[0]));
+            self.sender.heard(leader.then_some(Leader { address: target.addresses[0], term, generation }));
         }
     }
 }

@@ -272,6 +272,13 @@ impl Executor {
             Some(Subject::Backup(vm)) => self.host.view.end_backup(vm),
             _ => {}
         }
+        match (&step, result.as_ref().map_err(|fault| &fault.kind)) {
+            (_, Err(FaultKind::NotNow)) => {}
+            (Step::Start { vm, .. }, _) | (Step::MakeDisk(vm), Err(FaultKind::Transient)) => {
+                self.host.view.attachment.vitals.note_start(*vm, result.is_ok())
+            }
+            _ => {}
+        }
         match (&step, &result) {
             (_, Ok(_)) => {}
             (_, Err(Fault { kind: FaultKind::NotNow, reason })) => tracing::warn!(reason, "not possible just now"),

@@ -49,3 +49,4 @@ mod survey;
 pub mod trust;
 mod uplink;
 pub mod view;
+mod vitals;

@@ -14,7 +14,7 @@
 
 use std::{
     fmt, future,
-    net::{IpAddr, SocketAddr},
+    net::IpAddr,
     path::PathBuf,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
@@ -45,6 +45,7 @@ use crate::{
     pool::local::Local, trust::Trust,
 };
 
+mod leader;
 mod stock;
 
 pub(crate) use stock::stock;
@@ -116,7 +117,7 @@ pub struct Session {
     pub leases: Arc<Leases>,
     pub heard: Heard,
     /// The controller that most recently claimed leadership in a heartbeat response.
-    pub leader: watch::Receiver<Option<SocketAddr>>,
+    pub leader: watch::Receiver<Option<crate::beat::Leader>>,
     pub standby: Standby,
     /// Describes `heard.assignment`.
     pub received: Mutex<Received>,
@@ -146,26 +147,38 @@ impl fmt::Display for End {
 
 impl Session {
     /// Keeps a session with the leader for as long as it is polled.
-    pub async fn keep(mut self) {
+    pub async fn keep(self) {
+        tokio::select! {
+            () = self.reconnect() => {}
+            never = self.probe_while_behind() => never,
+        }
+    }
+
+    async fn reconnect(&self) {
         let mut pause = FIRST_PAUSE;
         let (mut lost_at, mut alert_at) = (clock::boottime_millis(), 0);
         loop {
             let begun = clock::boottime_millis();
-            let refusals = self.round().await.err();
-            let led = refusals.is_none();
+            let ended = self.round().await;
+            let led = ended.is_ok();
             let now = clock::boottime_millis();
-            if led {
+            if let Ok(endpoint) = &ended {
                 (lost_at, alert_at) = (now, 0);
-                self.leader.mark_unchanged();
+                let mut leader = self.leader.clone();
                 // Waits for news of the leader; without any, every controller is asked.
-                let _ = timeout(NEWS, self.leader.changed()).await;
+                if leader
+                    .borrow_and_update()
+                    .is_none_or(|it| resolver::known(endpoint, resolver::AT_REST).contains(&it.address))
+                {
+                    let _ = timeout(NEWS, leader.changed()).await;
+                }
             }
             if led && now - begun >= SETTLED_MILLIS {
                 pause = FIRST_PAUSE;
             } else if !led && pause == LONGEST_PAUSE && now >= alert_at {
                 alert_at = now + ALERT_AGAIN_MILLIS;
                 let seconds = (now - lost_at) / 1000;
-                let why = refusals.unwrap_or_default().join("; ");
+                let why = ended.err().unwrap_or_default().join("; ");
                 tracing::error!(
                     seconds,
                     why,
@@ -179,14 +192,15 @@ impl Session {
         }
     }
 
-    /// Tries each controller once, starting with the known leader. Unless one gave a session, returns what each has said.
-    async fn round(&self) -> Result<(), Vec<String>> {
+    /// Tries each controller once, starting with the known leader. Returns the one that gave a session, or what each has said.
+    async fn round(&self) -> Result<String, Vec<String>> {
         let hello = self.hello().await.ok_or_else(|| vec!["this host cannot describe itself".into()])?;
         let mut said = Vec::new();
         let mut candidates: Vec<String> = self.heard.beat_targets.borrow().clone();
         candidates.extend(self.controllers.iter().cloned());
         let mut tried: Vec<String> = Vec::new();
-        let mut hint = self.leader.borrow().map(|leader| leader.to_string());
+        let claimant = || self.leader.borrow().map(|leader| leader.address.to_string());
+        let mut hint = claimant();
         let mut unknown = false;
         while let Some(endpoint) = hint.take().or_else(|| candidates.pop()) {
             if tried.contains(&endpoint) {
@@ -201,7 +215,7 @@ impl Session {
             match end {
                 End::Lost(why) => {
                     tracing::warn!(controller = endpoint, why, "the session with the leader was lost");
-                    return Ok(());
+                    return Ok(endpoint);
                 }
                 End::Refused { leader, why } => {
                     tracing::debug!(controller = endpoint, why, ?leader, "a controller refused the session");
@@ -213,6 +227,7 @@ impl Session {
                 }
                 end @ End::Unreachable(_) => {
                     tracing::debug!(controller = endpoint, why = %end, "a controller cannot be reached");
+                    hint = claimant();
                 }
             }
         }
@@ -236,11 +251,11 @@ impl Session {
         if tell.send(frame(hello)).await.is_err() {
             return End::Unreachable("the stream closed at once".into());
         }
-        let leads = self.leader.borrow().is_some_and(|leader| leader.to_string() == endpoint);
+        let (leads, term) = self.leader.borrow().map_or((false, 0), |it| (it.address.to_string() == endpoint, it.term));
         let patience = if leads { LEADER_TIMEOUT } else { ATTACH_TIMEOUT };
         let attached = tokio::select! {
             attached = timeout(patience, client.attach(ReceiverStream::new(told))) => attached,
-            () = self.led_elsewhere(endpoint), if leads => return End::Unreachable("another controller leads".into()),
+            () = self.led_elsewhere(endpoint, term), if leads => return End::Unreachable("another controller leads".into()),
         };
         let mut answers = match attached {
             Err(_) => return End::Unreachable("no answer in time".into()),
@@ -267,7 +282,7 @@ impl Session {
         tokio::select! {
             end = self.talk(&tell, &mut answers) => end,
             never = self.standby.keep(|| self.other_controllers(endpoint), &tls) => never,
-            () = self.led_elsewhere(endpoint) => End::Lost("another controller leads, as it answers heartbeats".into()),
+            () = self.led_elsewhere(endpoint, term) => End::Lost("another controller leads, as it answers heartbeats".into()),
             () = self.gained_kvm(hello) => End::Lost("it goes on with KVM".into()),
         }
     }
@@ -289,32 +304,6 @@ impl Session {
         }
         while self.outbox.last_survey().hypervisor != Some(model::HypervisorKind::Kvm) {
             sleep(LONGEST_PAUSE).await;
-        }
-    }
-
-    /// Waits until another controller claims leadership, and still claims it after `SURE`.
-    async fn led_elsewhere(&self, endpoint: &str) {
-        let here = addresses(endpoint).await;
-        let mut named = false;
-        let targets = self.heard.beat_targets.borrow().clone();
-        for target in targets {
-            named |= resolver::known(&target, resolver::AT_REST).iter().any(|address| here.contains(address));
-        }
-        if !named {
-            // No heartbeat goes to this session's address, so this controller answers heartbeats from another address and cannot
-            // be recognised.
-            return future::pending().await;
-        }
-        let elsewhere = |leader: &Option<SocketAddr>| leader.is_some_and(|leader| !here.contains(&leader));
-        let mut leader = self.leader.clone();
-        loop {
-            if leader.wait_for(elsewhere).await.is_err() {
-                return future::pending().await;
-            }
-            sleep(SURE).await;
-            if elsewhere(&leader.borrow()) {
-                return;
-            }
         }
     }
 
@@ -399,8 +388,10 @@ impl Session {
 
     async fn keep_receipt(&self, receipt: Option<Receipt>) {
         let data = self.data.clone();
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || membership::save_receipt(&data, receipt)).await {
-            tracing::warn!(%error, "how far the quorum has come cannot be noted");
+        match tokio::task::spawn_blocking(move || membership::save_receipt(&data, receipt)).await {
+            Ok(Ok(())) => self.attachment.vitals.note_receipt(receipt.map_or(0, |it| it.mark.index)),
+            Ok(Err(error)) => tracing::warn!(%error, "how far the quorum has come cannot be noted"),
+            Err(_) => {}
         }
     }
 
@@ -451,10 +442,6 @@ impl Session {
             received: self.received.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         })
     }
-}
-
-async fn addresses(endpoint: &str) -> Vec<SocketAddr> {
-    resolver::resolve(endpoint).await.unwrap_or_default()
 }
 
 fn frame(message: &FromAgent) -> Frame {

@@ -4,6 +4,7 @@
 //! controller continues from the log's time. It adopts its own wall clock when a majority of the voters has the same time. From
 //! then on the time runs at the rate of `CLOCK_BOOTTIME`, slewed by up to one part in [`FOLLOWS`] until it equals the wall clock
 //! again. It is never behind the log's time. A lone voter is no majority for a far jump: that waits for an operator, or a second clock.
+//! Right after a boot a clock counts only once NTP has set it, because the servers of one room share their mistakes.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -12,11 +13,16 @@ use std::{
 
 use futures::future::join_all;
 use model::{ControllerId, Timestamp, health::SAME_MILLIS};
-use nix::time::{ClockId, clock_gettime};
+use nix::{
+    libc,
+    sys::sysinfo::sysinfo,
+    time::{ClockId, clock_gettime},
+};
 
 use crate::{
     core::{Core, SharedCore},
     error::MembershipError,
+    status::Report,
 };
 
 /// Limits the clock correction to one part in this many. A hundredth is twenty times the slew rate of a time service (500 ppm), so
@@ -32,6 +38,9 @@ const FAR_MILLIS: u64 = 7 * 86_400_000;
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// Number of polls without agreement before an alert is raised. Voters that start together need some time to reach each other.
 const QUIET_QUESTIONS: u32 = 30;
+
+/// Time after a boot from which a clock counts without NTP, which a site may not have.
+const NTP_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The cloud's time, as one controller keeps it.
 pub struct CloudClock(Mutex<Carried>);
@@ -67,7 +76,7 @@ impl CloudClock {
     pub async fn until_confirmed(&self) {
         const LOOKS: u32 = 20;
         for _ in 0..LOOKS * 3 / 2 {
-            if self.0.lock().unwrap_or_else(PoisonError::into_inner).confirmed {
+            if self.0.lock().unwrap_or_else(PoisonError::into_inner).confirmed || awaits_ntp() {
                 return;
             }
             tokio::time::sleep(ASK_AGAIN / LOOKS).await;
@@ -120,7 +129,7 @@ pub async fn confirm_loop(core: SharedCore) {
     let mut said = false;
     for question in 0_u32.. {
         let voters = core.voters();
-        let (clocks, agreed) = core.voters_time().await;
+        let (clocks, agreed) = core.voters_time(false).await;
         let own = wall_millis();
         let is_alone = voters.len() == 1 && voters.contains(&core.id);
         let agreed = agreed.filter(|_| !is_alone || own.abs_diff(core.now().0) <= FAR_MILLIS);
@@ -159,14 +168,19 @@ pub async fn confirm_loop(core: SharedCore) {
 
 impl Core {
     /// Returns the wall clocks of the voters that answer, and the time that a majority of them has.
-    async fn voters_time(&self) -> (Vec<u64>, Option<u64>) {
+    async fn voters_time(&self, with_unsynchronized: bool) -> (Vec<u64>, Option<u64>) {
         let mut asked = self.voters();
         // A learner takes the time of a lone voter only if its own clock agrees.
         if asked.len() == 1 {
             asked.insert(self.id);
         }
         let reports = join_all(asked.iter().map(|id| self.fetch_report(ControllerId(*id)))).await;
-        let clocks: Vec<u64> = reports.into_iter().flatten().map(|report| report.wall_millis).collect();
+        let counts = |report: &Report| {
+            with_unsynchronized
+                || report.vitals.as_ref().is_none_or(|it| !it.awaits_ntp)
+                || report.wall_millis.abs_diff(self.now().0) <= SAME_MILLIS
+        };
+        let clocks: Vec<u64> = reports.into_iter().flatten().filter(counts).map(|report| report.wall_millis).collect();
         let agreed = agreed(&clocks, asked.len() / 2 + 1);
         (clocks, agreed)
     }
@@ -174,7 +188,7 @@ impl Core {
     /// Jumps to the time that a majority of the voters has, on an operator's word.
     pub async fn accept_clock(&self) -> Result<(), MembershipError> {
         let refused = |why: &str| Err(MembershipError::Refused(why.into()));
-        match self.voters_time().await.1 {
+        match self.voters_time(true).await.1 {
             None => refused("no majority of the controllers has the same time: set their clocks"),
             Some(time) if time + SAME_MILLIS < self.now().0 => {
                 refused("the controllers' clocks are behind the cloud's time, which never goes back")
@@ -192,6 +206,13 @@ fn agreed(clocks: &[u64], needed: usize) -> Option<u64> {
     let mut sorted = clocks.to_vec();
     sorted.sort_unstable();
     sorted.windows(needed).find(|same| same[needed - 1] - same[0] <= SAME_MILLIS).map(|same| same[needed / 2])
+}
+
+/// Returns whether the machine has just booted, and the kernel calls its clock unsynchronised. False if the kernel does not say.
+pub fn awaits_ntp() -> bool {
+    // SAFETY: `timex` is plain data, and with `modes` of 0 the call only fills it in.
+    let is_unsynchronized = || unsafe { libc::adjtimex(&mut std::mem::zeroed()) } == libc::TIME_ERROR;
+    sysinfo().is_ok_and(|it| it.uptime() < NTP_TIMEOUT) && is_unsynchronized()
 }
 
 /// Returns milliseconds since 1970, by this machine's wall clock.

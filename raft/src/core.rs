@@ -58,6 +58,7 @@ pub struct Core {
     pub began_with: u64,
     pub first_mark: api::session::Mark,
     pub rollback: Rollback,
+    pub monitor: crate::vitals::Monitor,
 }
 
 /// Pause before a caller looks again for a leader that it could not reach: a fraction of an election.
@@ -88,7 +89,7 @@ impl Core {
     pub fn members(&self) -> BTreeMap<u64, String> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
-        metrics.membership_config.membership().nodes().map(|(id, node)| (*id, node.addr.clone())).collect()
+        metrics.membership_config.membership().nodes().map(|(id, node)| (*id, self.peers.address(*id, node))).collect()
     }
 
     /// Calls another member at the address that the membership has for it.
@@ -117,7 +118,10 @@ impl Core {
             let another = leadership.wait_for(|now| now.leader.is_some_and(|id| id != leader)).await;
             // An error means that this replica has stopped, and so has the caller.
             drop(another);
-            tokio::time::sleep(DEPOSED_GRACE).await;
+            // A read can be repeated at once.
+            if !matches!(call, Call::ReadIndex) {
+                tokio::time::sleep(DEPOSED_GRACE).await;
+            }
         };
         tokio::select! {
             outcome = self.call(leader, call, deadline) => outcome,

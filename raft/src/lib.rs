@@ -19,6 +19,7 @@ mod proto {
 mod clock;
 mod core;
 mod dialect;
+mod election;
 mod error;
 mod feed;
 mod linear;
@@ -34,6 +35,7 @@ mod serve;
 mod status;
 mod succession;
 mod trust;
+mod vitals;
 mod watcher;
 mod wire;
 

@@ -37,6 +37,9 @@ impl Core {
     /// # Errors
     /// See [`ReadError`].
     pub async fn linearize(&self) -> Result<u64, ReadError> {
+        if self.is_cut_off().await {
+            return Err(ReadError::NoQuorum);
+        }
         let deadline = Instant::now() + READ_DEADLINE;
         self.progress().catch_up(|| self.read_index(deadline), deadline).await
     }

@@ -8,6 +8,7 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
+    time::{Duration, Instant},
 };
 
 use api::session::Mark;
@@ -19,10 +20,14 @@ use storage::{
     failure::StorageError,
     log::{Done, Log},
     state::StateStore,
+    sync_timer::SyncTimer,
 };
 use tokio::sync::oneshot;
 
-use crate::dialect::{self, Entry, LogId, TypeConfig, Vote};
+use crate::{
+    dialect::{self, Entry, LogId, TypeConfig, Vote},
+    election::Elections,
+};
 use tail::Tail;
 
 mod tail;
@@ -38,11 +43,43 @@ pub struct LogAdapter {
     tables: StateStore,
     /// Index of the last entry that this process has synced.
     synced: Arc<AtomicU64>,
+    pub elections: Arc<Elections>,
+    /// The last uncommitted index, and since when no entry was committed.
+    uncommitted: Arc<Mutex<Option<(u64, Instant)>>>,
 }
 
 impl LogAdapter {
     pub fn new(log: Log, tables: StateStore) -> Self {
-        Self { log, tail: Arc::default(), tables, synced: Arc::default() }
+        Self {
+            log,
+            tail: Arc::default(),
+            tables,
+            synced: Arc::default(),
+            elections: Arc::default(),
+            uncommitted: Arc::default(),
+        }
+    }
+
+    pub fn timer(&self) -> &SyncTimer {
+        self.log.timer()
+    }
+
+    pub fn disk_state(&self) -> model::vitals::DiskState {
+        self.log.disk_state()
+    }
+
+    pub async fn probe_disk(&self) {
+        let log = self.log.clone();
+        drop(tokio::task::spawn_blocking(move || log.probe_disk()).await);
+    }
+
+    /// See [`model::vitals::ControllerVitals::commit_wait_millis`].
+    pub fn commit_wait(&self) -> Duration {
+        self.uncommitted().map_or(Duration::ZERO, |(_, since)| since.elapsed())
+    }
+
+    fn uncommitted(&self) -> MutexGuard<'_, Option<(u64, Instant)>> {
+        self.uncommitted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn synced(&self) -> u64 {
@@ -146,11 +183,21 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        let (term, began) = (vote.leader_id().term, Instant::now());
         let vote = dialect::to_stored_vote(vote);
-        self.durable(|log, done| log.save_vote(&vote, done)).await
+        self.durable(|log, done| log.save_vote(&vote, done)).await?;
+        self.elections.note_vote(term, began.elapsed());
+        // A new leader does not answer for the wait before its term.
+        *self.uncommitted() = None;
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
+        if let Some(at) = committed.as_ref().map(dialect::position) {
+            self.elections.note_commit(at.term);
+            let mut uncommitted = self.uncommitted();
+            *uncommitted = uncommitted.filter(|(last, _)| *last > at.index).map(|(last, _)| (last, Instant::now()));
+        }
         self.log.save_committed(committed.as_ref().map(dialect::position)).map_err(io::Error::other)
     }
 
@@ -165,6 +212,9 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let (synced, last) = (self.synced.clone(), entries.last().map_or(0, |entry| entry.log_id.index));
+        if last > 0 {
+            self.uncommitted().get_or_insert((last, Instant::now())).0 = last;
+        }
         let done = Box::new(move |result: Result<(), _>| {
             synced.fetch_max(if result.is_ok() { last } else { 0 }, Ordering::Release);
             callback.io_completed(result.map_err(io::Error::other));

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use crate::{
     core::Core,
-    dialect::TypeConfig,
+    dialect::{Raft, TypeConfig},
     error::MembershipError,
     peer::CallError,
     wire::{Answer, Call},
@@ -33,6 +33,8 @@ const CATCH_UP_DEADLINE: Duration = Duration::from_secs(60);
 const CHANGE_DEADLINE: Duration = Duration::from_secs(10);
 /// Timeout for a leadership transfer, which is an election without the election timeout.
 const TRANSFER_DEADLINE: Duration = Duration::from_secs(5);
+/// Time for a successor to catch up, also one that has just started.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(3);
 /// A learner this close to the end of the log has caught up: replication brings the rest.
 const CAUGHT_UP_ENTRIES: u64 = 100;
 /// Interval at which the progress is polled.
@@ -180,18 +182,38 @@ impl Core {
             return Ok(());
         }
         let deadline = Instant::now() + TRANSFER_DEADLINE;
+        self.wait_until_fit_to_lead(to).await?;
         while Instant::now() < deadline {
+            // The successor syncs its vote before it tells anybody. This leader must not campaign meanwhile.
+            let pause = PausedElections::new(&self.raft);
             self.raft.trigger().transfer_leader(to.0).await.map_err(|_| MembershipError::Stopped)?;
             // An attempt fails if the new leader has not yet written the last entry. It will have by the next attempt.
-            let attempt = Instant::now() + Duration::from_millis(self.timing.election_max_millis);
-            while Instant::now() < attempt {
-                if self.raft.current_leader().await == Some(to.0) {
-                    return Ok(());
-                }
-                tokio::time::sleep(LOOK_INTERVAL).await;
+            let time = Duration::from_millis(self.timing.election_max_millis) + self.time_for_syncs();
+            let mut leadership = self.leadership.subscribe();
+            if tokio::time::timeout(time, leadership.wait_for(|now| now.leader == Some(to))).await.is_ok() {
+                return Ok(());
             }
+            drop(pause);
+            tokio::time::sleep(LOOK_INTERVAL).await;
         }
         Err(MembershipError::Timeout(format!("{to} did not take over")))
+    }
+
+    /// A transfer stops all writes, so it begins only when the successor answers and has synced this leader's log.
+    async fn wait_until_fit_to_lead(&self, id: ControllerId) -> Result<(), MembershipError> {
+        let (began, last) = (Instant::now(), self.raft.metrics().borrow_watched().last_log_index);
+        loop {
+            let why = match () {
+                () if !self.leadership_is_mine() => return Err(MembershipError::NoQuorum),
+                () if !self.reachable(id.0) => "does not answer",
+                () if self.matched().get(&id.0).copied() < last => "has not caught up",
+                () => return Ok(()),
+            };
+            if began.elapsed() >= SUCCESSOR_TIMEOUT {
+                return Err(MembershipError::Refused(format!("{id} {why}, so it cannot lead")));
+            }
+            tokio::time::sleep(LOOK_INTERVAL / 10).await;
+        }
     }
 
     /// Transfers leadership to the voter with the longest log, among the voters that answered recently.
@@ -317,6 +339,22 @@ impl Core {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(refused(error)),
         }
+    }
+}
+
+/// Stops openraft's election timer until it is dropped.
+struct PausedElections<'a>(&'a Raft);
+
+impl<'a> PausedElections<'a> {
+    fn new(raft: &'a Raft) -> Self {
+        raft.runtime_config().elect(false);
+        Self(raft)
+    }
+}
+
+impl Drop for PausedElections<'_> {
+    fn drop(&mut self) {
+        self.0.runtime_config().elect(true);
     }
 }
 

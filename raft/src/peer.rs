@@ -1,6 +1,6 @@
 //! Connections to other controllers: channels that reconnect, and openraft's network on top of them.
 //!
-//! Each peer has two connections. Votes, heartbeats and calls have their own, so that a snapshot or a long batch of
+//! Each peer has three connections. Votes, heartbeats and calls have their own, so that a snapshot or a long batch of
 //! entries cannot make a healthy leader look dead.
 
 use std::{
@@ -31,6 +31,7 @@ use tonic::{
 
 use crate::{
     dialect::{Snapshot, TypeConfig, Vote},
+    election::{ELECTION_TIMEOUT, Elections},
     observed::Observed,
     proto::{Frame, peer_client::PeerClient},
     wire::{self, Answer, AppendAnswer, AppendRequest, Call, MAX_FRAME_BYTES, SnapshotAnswer, SnapshotHead},
@@ -66,6 +67,8 @@ pub enum Lane {
     Control,
     /// Entries and snapshots.
     Bulk,
+    /// Reports and padded probes. Behind a wrong MTU they block their connection.
+    Probe,
 }
 
 /// All connections of this controller. Cheap to clone.
@@ -73,6 +76,9 @@ pub enum Lane {
 pub struct Peers {
     tls: Arc<TlsFor>,
     pub observed: Arc<Observed>,
+    pub elections: Arc<Elections>,
+    /// See [`crate::ReplicaConfig::addresses`].
+    pub addresses: Arc<BTreeMap<u64, String>>,
     runtime: Handle,
     heartbeat_timeout: Duration,
     append_timeout: Duration,
@@ -98,7 +104,16 @@ impl Peers {
     /// Creates the connection pool. Call it on the runtime that should run the connections.
     pub fn new(tls: Arc<TlsFor>, heartbeat_timeout: Duration) -> Self {
         let (runtime, append_timeout) = (Handle::current(), APPEND_TIMEOUT);
-        Self { tls, observed: Arc::default(), runtime, heartbeat_timeout, append_timeout, channels: Arc::default() }
+        let (observed, elections, addresses, channels) = Default::default();
+        Self { tls, observed, elections, addresses, runtime, heartbeat_timeout, append_timeout, channels }
+    }
+
+    pub fn address(&self, id: u64, node: &BasicNode) -> String {
+        self.addresses.get(&id).unwrap_or(&node.addr).clone()
+    }
+
+    pub fn is_electing(&self) -> bool {
+        self.elections.is_under_way(self.heartbeat_timeout / 2)
     }
 
     /// Makes later calls use new connections, which present this member's current certificate. Open streams continue.
@@ -111,8 +126,22 @@ impl Peers {
     /// # Errors
     /// See [`CallError`].
     pub async fn call(&self, id: u64, address: &str, call: &Call, deadline: Duration) -> Result<Answer, CallError> {
-        let mut client = self.client(id, address, Lane::Control).map_err(CallError::NotSent)?;
-        let mut request = Request::new(wire::encode(call));
+        let lane = if matches!(call, Call::Report) { Lane::Probe } else { Lane::Control };
+        self.send((id, address, lane), Request::new(wire::encode(call)), deadline).await
+    }
+
+    /// Sends full-size packets. They are no call, so a peer of any release answers with a refusal.
+    pub async fn probe(&self, id: u64, address: &str, deadline: Duration) -> Result<Answer, CallError> {
+        self.send((id, address, Lane::Probe), Request::new(Frame { body: api::probe::PADDING.into() }), deadline).await
+    }
+
+    async fn send(
+        &self,
+        (id, address, lane): (u64, &str, Lane),
+        mut request: Request<Frame>,
+        deadline: Duration,
+    ) -> Result<Answer, CallError> {
+        let mut client = self.client(id, address, lane).map_err(CallError::NotSent)?;
         request.set_timeout(deadline);
         let sent = timeout(deadline, client.call(request)).await;
         let reply = sent.map_err(|_| CallError::Unclear(late()))?;
@@ -188,11 +217,11 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
     type Network = Connection;
 
     async fn new_client(&mut self, id: u64, node: &BasicNode) -> Connection {
-        Connection { peers: self.clone(), id, address: node.addr.clone(), lane: Lane::Bulk, heartbeats: None }
+        Connection { peers: self.clone(), id, address: self.address(id, node), lane: Lane::Bulk, heartbeats: None }
     }
 
     async fn new_heartbeat_client(&mut self, id: u64, node: &BasicNode) -> Connection {
-        Connection { peers: self.clone(), id, address: node.addr.clone(), lane: Lane::Control, heartbeats: None }
+        Connection { peers: self.clone(), id, address: self.address(id, node), lane: Lane::Control, heartbeats: None }
     }
 }
 
@@ -203,7 +232,9 @@ impl Connection {
 
     async fn call(&self, call: Call, option: &RPCOption) -> Result<Answer, RPCError<TypeConfig>> {
         // openraft takes a late answer, and a new connection needs three round trips.
-        let deadline = option.soft_ttl().max(self.peers.heartbeat_timeout);
+        let waits_for_sync = matches!(call, Call::Vote(_) | Call::Transfer(_));
+        let deadline =
+            option.soft_ttl().max(if waits_for_sync { ELECTION_TIMEOUT } else { self.peers.heartbeat_timeout });
         let answer = self.peers.call(self.id, &self.address, &call, deadline).await;
         answer.map_err(|error| match error {
             CallError::NotSent(status) => unreachable(&status),
@@ -302,7 +333,8 @@ impl NetStreamAppend<TypeConfig> for Connection {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         match self.lane {
-            Lane::Bulk => Box::pin(self.replicate(input)),
+            _ if self.peers.elections.is_muted() => Box::pin(future::ready(Err(held_back()))),
+            Lane::Bulk | Lane::Probe => Box::pin(self.replicate(input)),
             Lane::Control => Box::pin(future::ready(Ok(self.beat(input)))),
         }
     }
@@ -326,6 +358,9 @@ impl NetVote<TypeConfig> for Connection {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        if self.peers.is_electing() || self.peers.elections.is_muted() {
+            return Err(held_back());
+        }
         match self.call(Call::PreVote(request.into()), &option).await? {
             Answer::Vote(answer) => Ok(answer.into()),
             _ => Err(misunderstood()),
@@ -423,6 +458,10 @@ fn unreachable(status: &Status) -> RPCError<TypeConfig> {
 
 fn network(status: &Status) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::new(status))
+}
+
+fn held_back() -> RPCError<TypeConfig> {
+    unreachable(&Status::aborted("not sent: an election is under way"))
 }
 
 fn misunderstood() -> RPCError<TypeConfig> {

@@ -107,6 +107,9 @@ impl Core {
     pub async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError> {
         let bytes = checked_size(&proposal)?;
         let _permit = self.in_flight.permit(&proposal.actor, bytes)?;
+        if self.is_cut_off().await {
+            return Err(ProposeError::NoQuorum);
+        }
         let deadline = Instant::now() + PROPOSE_DEADLINE;
         let mut unclear = false;
         loop {

@@ -12,7 +12,7 @@ use api::{
     tls::{Credentials, Holder, Judge, PEER_NAME, client_tls},
 };
 use model::{Command, ControllerId, NodeId, State};
-use openraft::{BasicNode, Instant as _, async_runtime::WatchReceiver, errors::RaftError};
+use openraft::{BasicNode, errors::RaftError};
 use storage::{
     failure::{self, OnFailure, StorageError},
     log::Log,
@@ -46,7 +46,7 @@ use crate::{
     status::{Fenced, Leadership, QuorumStatus},
     succession::{self, BROKEN_STREAMS},
     trust::Trust,
-    watcher,
+    vitals, watcher,
 };
 
 mod settings;
@@ -70,6 +70,8 @@ pub struct ReplicaConfig {
     pub knows: u32,
     /// Number of entries between two snapshots. As many older entries stay in the log, for members that were away.
     pub snapshot_every: u64,
+    /// Addresses that replace those of the membership, by id.
+    pub addresses: BTreeMap<u64, String>,
 }
 
 impl ReplicaConfig {
@@ -80,7 +82,7 @@ impl ReplicaConfig {
 /// One member of the quorum. Cheap to clone; stops when [`Self::shutdown`] is called or the last clone is dropped.
 #[derive(Clone)]
 pub struct Replica {
-    core: SharedCore,
+    pub(crate) core: SharedCore,
     tasks: Arc<Tasks>,
 }
 
@@ -127,9 +129,10 @@ impl Replica {
         let (tls, judging) = (client_tls(&config.credentials).to(PEER_NAME), trust.clone());
         let tls = Arc::new(move |id| tls.clone().judged(judging.judge(ControllerId(id))));
         // A later answer to a heartbeat prevents no election.
-        let peers = Peers::new(tls, Duration::from_millis(config.timing.election_max_millis));
+        let mut peers = Peers::new(tls, Duration::from_millis(config.timing.election_max_millis));
         let began_with = log.last()?.map_or(0, |last| last.index).max(machine.applied());
         let log = LogAdapter::new(log, tables);
+        (peers.elections, peers.addresses) = (log.elections.clone(), Arc::new(config.addresses));
         let id = config.id.0;
         let raft = Raft::new(id, Arc::new(settings), peers.clone(), log.clone(), machine.clone()).await;
         let raft = raft.map_err(|e| OpenError::Start(e.to_string()))?;
@@ -161,6 +164,7 @@ impl Replica {
             clock: CloudClock::begin(),
             broken,
             contact: Mutex::new(None),
+            monitor: Default::default(),
             stopping: watch::Sender::new(false),
             began: Instant::now(),
         });
@@ -169,6 +173,9 @@ impl Replica {
             tokio::spawn(append::append_loop(core.clone(), to_append)),
             tokio::spawn(forward::forward_loop(core.clone(), to_forward)),
             tokio::spawn(succession::succession_loop(core.clone(), to_look_at)),
+            tokio::spawn(succession::silence_loop(core.clone())),
+            tokio::spawn(vitals::link_loop(core.clone())),
+            tokio::spawn(vitals::idle_sync_loop(core.clone())),
             tokio::spawn(watcher::leadership_loop(core.clone())),
             tokio::spawn(watcher::failure_loop(core.clone())),
             tokio::spawn(watcher::compare_loop(core.clone())),
@@ -299,16 +306,6 @@ impl Replica {
     /// Returns the tables on disk, for reading the archive. They hold all entries up to [`Self::watch_applied`].
     pub fn tables(&self) -> &storage::state::StateStore {
         self.core.machine.tables()
-    }
-
-    /// Returns the time since a quorum confirmed this leader, or since this follower heard from a leader. `None`: never.
-    pub fn stale_age(&self) -> Option<Duration> {
-        if self.core.leadership_is_mine() {
-            let metrics = self.core.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            return metrics.last_quorum_acked.map(|at| at.elapsed());
-        }
-        self.core.last_contact().map(|at| at.elapsed())
     }
 
     /// Watches for fencing. The process of a fenced replica must end.

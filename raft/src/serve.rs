@@ -151,7 +151,8 @@ impl Serve {
             }
             Call::ReadIndex => Answer::ReadIndex(Err(ReadError::NoQuorum)),
             Call::Change(change) => Answer::Change(core.change_as_leader(change).await),
-            Call::Report => Answer::Report(core.report()),
+            Call::Report => Answer::Report(core.report().into()),
+            Call::Vitals => Answer::Vitals(core.vitals()),
         })
     }
 

@@ -136,6 +136,8 @@ pub struct Report {
     pub reverted: Vec<u64>,
     /// What was wrong with a snapshot that it read for sending.
     pub damage: Option<String>,
+    /// `None` before release 0.3.0.
+    pub vitals: Option<model::vitals::ControllerVitals>,
 }
 
 impl QuorumStatus {

@@ -1,4 +1,4 @@
-//! Elects a new leader early when the old leader's process has ended.
+//! Elects a new leader as soon as the old one's lease or process has ended. openraft alone would wait an election timeout more.
 //!
 //! Silence alone may be a slow network, so an election normally begins only after the leader's lease has expired. But if the
 //! replication stream breaks and the leader's port then *refuses* a connection, the host is up and the process has ended. Its
@@ -27,6 +27,7 @@ use tonic::{Status, Streaming};
 
 use crate::{
     core::{Core, SharedCore},
+    dialect::Vote,
     proto::Frame,
 };
 
@@ -40,6 +41,8 @@ const AFTER_PRE_VOTES: [u64; 5] = [5, 10, 20, 20, 25];
 const TURN: Duration = Duration::from_millis(60);
 /// Timeout of a probe. A host that is up refuses the connection within a round trip. Longer silence is left to the election timers.
 const PROBE: Duration = Duration::from_millis(100);
+/// Longest delay of a timer on a machine that has CPU time to spare.
+const MAX_TIMER_DELAY: Duration = Duration::from_millis(20);
 
 /// Passes on the frames that `peer` sends, and reports when they break off instead of ending.
 pub struct Watched {
@@ -83,6 +86,25 @@ pub async fn succession_loop(core: SharedCore, mut broken: mpsc::Receiver<Contro
     }
 }
 
+/// Starts an election when the lease of a silent leader ends. Runs as long as the replica.
+pub async fn silence_loop(core: SharedCore) {
+    let lease = Duration::from_millis(core.timing.election_max_millis);
+    loop {
+        let contact = core.last_contact();
+        let Some(left) = contact.and_then(|at| lease.checked_sub(at.elapsed())) else {
+            sleep(lease / 2).await;
+            continue;
+        };
+        sleep(left).await;
+        // A process that wakes late was held up itself, and may have heartbeats waiting.
+        let is_on_time = contact.is_some_and(|at| at.elapsed() < lease + MAX_TIMER_DELAY);
+        if let Some(leader) = core.leadership().leader.filter(|_| is_on_time && core.last_contact() == contact) {
+            let vote = core.raft.server_metrics().borrow_watched().vote;
+            core.campaign(leader, vote).await;
+        }
+    }
+}
+
 impl Core {
     /// Drops this voter's lease for `leader`, and starts an election when this voter's turn comes.
     async fn succeed(&self, leader: ControllerId) {
@@ -92,7 +114,13 @@ impl Core {
         // that consensus is stopping, which its own watcher reports.
         let give_up = TransferLeaderRequest::new(vote, leader.0, None);
         let _ = self.raft.handle_transfer_leader(give_up).await;
-        let mut survivors = self.voters().into_iter().filter(|id| *id != leader.0);
+        self.campaign(leader, vote).await;
+    }
+
+    /// Asks for pre-votes when this voter's turn comes. openraft sends none while it has a leader's lease.
+    async fn campaign(&self, leader: ControllerId, vote: Vote) {
+        // Within a term the higher id wins, so a later candidate does not undo the first one's syncs.
+        let mut survivors = self.voters().into_iter().rev().filter(|id| *id != leader.0);
         let Some(turn) = survivors.position(|id| id == self.id) else { return };
         sleep(TURN * u32::try_from(turn).unwrap_or(u32::MAX)).await;
         for pause in AFTER_PRE_VOTES.map(Duration::from_millis) {

@@ -31,7 +31,7 @@ pub async fn leadership_loop(core: SharedCore) {
     loop {
         let now = seen(&core, &metrics.borrow_watched());
         publish(&core, now);
-        let mine = now.leader == Some(ControllerId(core.id));
+        let mine = core.leadership().leader == Some(ControllerId(core.id));
         if mine && !core.leadership().leading {
             tokio::select! {
                 changed = metrics.changed() => if changed.is_err() { return },
@@ -67,8 +67,7 @@ pub async fn failure_loop(core: SharedCore) {
     }
 }
 
-/// Surveys all members at intervals. That also keeps the connections open that an election needs. The leader logs once when a member
-/// stops answering.
+/// Surveys all members at intervals. The leader logs once when a member stops answering.
 pub async fn compare_loop(core: SharedCore) {
     let (mut silent, mut has_yielded) = (BTreeSet::new(), false);
     // The members are known once consensus has started.
@@ -118,7 +117,8 @@ fn seen(core: &Core, metrics: &openraft::metrics::RaftServerMetrics<crate::diale
 
 fn publish(core: &Core, now: Leadership) {
     core.leadership.send_if_modified(|known| {
-        if (known.leader, known.term) == (now.leader, now.term) {
+        // The vitals of a successor may have brought a later term already.
+        if (known.leader, known.term) == (now.leader, now.term) || now.term < known.term {
             return false;
         }
         tracing::info!(leader = ?now.leader.map(|id| id.0), term = now.term, "leadership changed");
@@ -148,6 +148,7 @@ impl Core {
             went_back: self.rollback.proof().map(Into::into),
             reverted: self.peers.observed.reverted(),
             damage: self.peers.observed.damage(),
+            vitals: Some(self.vitals()),
             hashes: self.machine.hashes(),
             matched: self.matched().into_iter().collect(),
             version: env!("CARGO_PKG_VERSION").into(),
@@ -218,6 +219,10 @@ impl Core {
                 stalled_seconds: observed.stalled(member.id.0, behind_at, Instant::now()).map(|it| it.as_secs()),
                 damage: report.as_ref().and_then(|r| r.damage.clone()),
                 answers_instead: self.trust.answers_instead(member.id).filter(|_| report.is_none()),
+                vitals: report.as_ref().and_then(|r| r.vitals.clone()),
+                is_running: self.monitor.broken_link(member.id.0).is_some_and(|passes_small| {
+                    passes_small || all().filter_map(|r| r.vitals.as_ref()).any(|it| it.reaches(member.id))
+                }),
             };
             member.clock = report.as_ref().map(|r| Timestamp(r.wall_millis));
             member.reachable = report.is_some();
@@ -253,7 +258,7 @@ impl Core {
             Ok(Answer::Report(report)) => {
                 self.peers.observed.note(id.0, &report);
                 self.compare_history(id, &report);
-                Some(report)
+                Some(*report)
             }
             Err(CallError::Unclear(refusal)) if refusal.metadata().contains_key(REMOVED_KEY) => {
                 self.trust.fence(Fenced::Removed { by: id });

@@ -35,6 +35,7 @@ pub enum Call {
     ReadIndex,
     Change(Change),
     Report,
+    Vitals,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -44,7 +45,8 @@ pub enum Answer {
     Propose(Vec<Result<Committed, ProposeError>>),
     ReadIndex(Result<u64, ReadError>),
     Change(Result<(), MembershipError>),
-    Report(Report),
+    Report(Box<Report>),
+    Vitals(model::vitals::ControllerVitals),
 }
 
 /// The first frame of a snapshot.

@@ -206,6 +206,8 @@ struct Before {
     moving: Vec<(VmId, Placement)>,
     /// Machines whose local disk must be preserved, because no backup of it was asked for.
     disks: Vec<VmId>,
+    /// Machines that would lose writes if they left their host, each with that host.
+    with_data: Vec<(VmId, model::NodeId)>,
 }
 
 impl Before {
@@ -217,14 +219,19 @@ impl Before {
             Command::Host(HostCommand::Attach { node, .. }) => Some(*node),
             _ => None,
         };
-        let has_only_copy = |vm: &&model::Vm| {
-            vm.existed && !vm.disposable && vm.backups.asked == 0 && state.root_volume(vm.id).is_none()
-        };
+        let has_data = |vm: &&model::Vm| vm.existed && !vm.disposable && state.root_volume(vm.id).is_none();
+        let has_only_copy = |vm: &&model::Vm| has_data(vm) && vm.backups.asked == 0;
         Self {
             auto_recovery: state.cluster().auto_recovery,
             node: node.and_then(|node| state.nodes().get(&node).cloned()),
             moving: state.vms().values().filter(|vm| vm.is_moving()).filter_map(destination).collect(),
             disks: state.vms().values().filter(has_only_copy).map(|vm| vm.id).collect(),
+            with_data: state
+                .vms()
+                .values()
+                .filter(has_data)
+                .filter_map(|vm| Some((vm.id, vm.placement?.node)))
+                .collect(),
             request_known: entry.request.is_some_and(|request| state.requests().contains(&request.id)),
         }
     }
@@ -273,12 +280,21 @@ fn recovery_is_allowed(before: &Before, state: &State, entry: &Entry, outcome: &
     Err(format!("{vm} was taken from {} which is {:?}, while automatic recovery is {recovery:?}", host.id, host.state))
 }
 
-/// Checks that a disk with data is discarded only at a user's request.
+/// Checks that a disk with data is discarded only at a user's request, or for a backup in the entry that places its VM elsewhere.
 fn disks_are_kept(before: &Before, state: &State, entry: &Entry) -> Result<(), String> {
     if matches!(entry.command, Command::Vm(VmCommand::ReplaceDisk { .. })) {
         return Ok(());
     }
     let given_up = |id: &&VmId| state.vms().get(id).is_some_and(|vm| !vm.existed);
+    for (id, node) in before.with_data.iter().filter(|(id, _)| {
+        given_up(&id) && state.root_volume(*id).is_none() && state.knows(model::level::PARTIAL_FAILURES)
+    }) {
+        let is_placed = matches!(entry.command, Command::Vm(VmCommand::Place { .. }))
+            && before.auto_recovery == AutoRecovery::Active;
+        if state.nodes().get(node).is_some_and(|host| !is_placed || host.state != NodeState::Lost || host.maintenance) {
+            return Err(format!("the disk of {id} on {node} was given up early"));
+        }
+    }
     before.disks.iter().find(given_up).map_or(Ok(()), |vm| Err(format!("the disk of {vm} was given up")))
 }
 

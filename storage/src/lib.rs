@@ -18,6 +18,7 @@
 
 pub mod images;
 pub mod series;
+pub mod sync_timer;
 
 #[cfg(feature = "rocksdb")]
 pub mod dump;

@@ -26,6 +26,7 @@ use crate::{
     failure::{OnFailure, StorageError},
     record::{self, Position, Record, Vote},
     state::Flushed,
+    sync_timer::SyncTimer,
 };
 
 const VOTE: &[u8] = b"vote";
@@ -47,6 +48,9 @@ struct Inner {
     /// `None` only while the log is being dropped.
     queue: Option<mpsc::Sender<Done>>,
     writer: Option<JoinHandle<()>>,
+    timer: Arc<SyncTimer>,
+    /// On a frozen file system a write hangs before any sync begins.
+    write_timer: SyncTimer,
 }
 
 /// The database, with functions that read its parts. Shared with the writer thread and with the offline tool.
@@ -67,12 +71,35 @@ impl Log {
         let table = Table { db: Arc::new(database::open_log(path)?), path: path.into() };
         table.verify()?;
         let (queue, jobs) = mpsc::channel::<Done>();
-        let (writer_table, writer_failure) = (table.clone(), on_failure.clone());
+        let timer = Arc::<SyncTimer>::default();
+        let (writer_table, writer_timer, writer_failure) = (table.clone(), timer.clone(), on_failure.clone());
         let writer = std::thread::Builder::new()
             .name("raft-log".into())
-            .spawn(move || write_loop(&writer_table, &jobs, &writer_failure))
+            .spawn(move || write_loop(&writer_table, &jobs, &writer_timer, &writer_failure))
             .map_err(StorageError::file(path))?;
-        Ok(Self { inner: Arc::new(Inner { table, on_failure, queue: Some(queue), writer: Some(writer) }) })
+        Ok(Self {
+            inner: Arc::new(Inner {
+                table,
+                on_failure,
+                queue: Some(queue),
+                writer: Some(writer),
+                timer,
+                write_timer: SyncTimer::default(),
+            }),
+        })
+    }
+
+    pub fn timer(&self) -> &SyncTimer {
+        &self.inner.timer
+    }
+
+    pub fn disk_state(&self) -> model::vitals::DiskState {
+        self.inner.timer.state().max(self.inner.write_timer.state())
+    }
+
+    /// Has an empty record synced, for the timer. An error reaches the failure handler.
+    pub fn probe_disk(&self) {
+        drop(self.append([], Box::new(drop)));
     }
 
     /// Writes encoded records. They are readable when this returns, and durable when `done` is called.
@@ -183,7 +210,12 @@ impl Log {
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), StorageError> {
-        self.guard(self.inner.table.db.write(batch).map_err(StorageError::database(&self.inner.table.path)))
+        self.guard(
+            self.inner
+                .write_timer
+                .measure(|| self.inner.table.db.write(batch))
+                .map_err(StorageError::database(&self.inner.table.path)),
+        )
     }
 
     fn sync(&self, done: Done) -> Result<(), StorageError> {
@@ -316,10 +348,10 @@ impl Table {
 }
 
 /// Runs the group commit: one sync for all writes that wait. Ends when the last [`Log`] is dropped.
-fn write_loop(table: &Table, jobs: &mpsc::Receiver<Done>, on_failure: &OnFailure) {
+fn write_loop(table: &Table, jobs: &mpsc::Receiver<Done>, timer: &SyncTimer, on_failure: &OnFailure) {
     while let Ok(first) = jobs.recv() {
         let batch: Vec<Done> = std::iter::once(first).chain(jobs.try_iter()).collect();
-        match table.db.flush_wal(true) {
+        match timer.measure(|| table.db.flush_wal(true)) {
             Ok(()) => batch.into_iter().for_each(|done| done(Ok(()))),
             Err(error) => {
                 let message = error.to_string();

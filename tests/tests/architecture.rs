@@ -60,7 +60,7 @@ const AWS: &[&str] = &[
 ];
 const NODEAGENT: &[&str] = &[
     "clock durable error files job qcow2 confinement counters effect_log",
-    "membership trust lease attachment journal outbox director summary",
+    "membership trust lease vitals attachment journal outbox director summary",
     "network pool hypervisor images",
     "host_check known_pools host_pools arrivals view beat guard",
     "host",

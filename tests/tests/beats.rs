@@ -45,6 +45,7 @@ impl BeatSender {
             unanswered_millis: 0,
             status: None,
             samples: Vec::new(),
+            vitals: Default::default(),
         };
         Self { socket, key: BeatKey(key), beat }
     }

@@ -38,6 +38,7 @@ async fn memory_of_a_host(cloud: &TestCloud) -> u64 {
 
 /// Lists more machines than fit into one message of the stream.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long PART=machines"]
 async fn a_long_list_has_every_machine_once() {
     const MACHINES: usize = 600;
     let cloud = TestCloud::with_image_and_network(1).await;

@@ -23,6 +23,7 @@ fn beat(seq: u64, nonce: u64) -> Beat {
         unanswered_millis: 0,
         status: None,
         samples: Vec::new(),
+        vitals: Default::default(),
     }
 }
 
@@ -49,8 +50,16 @@ fn a_beat_and_its_ack_arrive_as_they_were_sent() {
     assert_eq!(decode(&datagram, &key(1)), Ok(sent));
     assert_eq!(decode(&datagram, &key(2)), Err(BeatError::Forged));
 
-    let ack =
-        Ack { node: NodeId(3), seq: 1, nonce: 7, boottime_nanos: 9, leader: true, grant: Some(Grant { age_nanos: 5 }) };
+    let ack = Ack {
+        node: NodeId(3),
+        seq: 1,
+        nonce: 7,
+        boottime_nanos: 9,
+        leader: true,
+        grant: Some(Grant { age_nanos: 5 }),
+        term: 2,
+        generation: 3,
+    };
     let datagram = encode_ack(&ack, &key(1)).unwrap();
     assert_eq!(decode_ack(&datagram, &key(1)), Ok(ack));
     assert_eq!(decode(&datagram, &key(1)), Err(BeatError::Malformed), "an ack is not a beat");
@@ -97,6 +106,13 @@ fn a_host_full_of_the_largest_machines_is_split_into_datagrams_that_fit() {
             unanswered_millis: full,
             status: Some(part.clone()),
             samples: Vec::new(),
+            vitals: model::vitals::AgentVitals {
+                process: u32::MAX,
+                first_receipt: full,
+                last_receipt: full,
+                hypervisor_flaps: true,
+                ..Default::default()
+            },
         };
         assert!(encode(&largest, &key(1)).unwrap().len() <= MAX_DATAGRAM_BYTES);
     }

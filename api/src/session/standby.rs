@@ -8,7 +8,8 @@ use std::{
 };
 
 use tokio::time::{sleep, timeout};
-use tonic::transport::Channel;
+use tokio_stream::{Empty, empty};
+use tonic::{Request, transport::Channel};
 
 use crate::{
     proto::node_session_client::NodeSessionClient,
@@ -55,14 +56,9 @@ impl Standby {
             self.lock().retain(|endpoint, _| wanted.contains(endpoint));
             for endpoint in wanted {
                 let Ok(channel) = self.channel(&endpoint, tls) else { continue };
-                // Every controller refuses a session without a hello. Only an error of the transport has a source.
-                let answer =
-                    timeout(PATIENCE, NodeSessionClient::new(channel.clone()).attach(tokio_stream::empty())).await;
-                match answer {
-                    Ok(Err(refusal)) if std::error::Error::source(&refusal).is_none() => {
-                        drop(self.lock().insert(endpoint, channel))
-                    }
-                    _ => self.forget(&endpoint),
+                match answers(channel.clone(), Request::new(empty()), PATIENCE).await {
+                    true => drop(self.lock().insert(endpoint, channel)),
+                    false => self.forget(&endpoint),
                 }
             }
         }
@@ -71,4 +67,19 @@ impl Standby {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Channel>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns whether a controller answers a call of full-size packets on a new connection.
+pub async fn answers_padded_call(endpoint: &str, tls: &ClientTls, limit: Duration) -> bool {
+    let Ok(channel) = connect_session(endpoint, tls) else { return false };
+    // A header, because a follower refuses the call before it reads a message.
+    let mut request = Request::new(empty());
+    request.metadata_mut().insert("trefoil-padding", crate::probe::PADDING.try_into().expect("letters are ASCII"));
+    answers(channel, request, limit).await
+}
+
+/// Every controller refuses a session without a hello. Only an error of the transport has a source.
+async fn answers(channel: Channel, request: Request<Empty<crate::proto::Frame>>, limit: Duration) -> bool {
+    let answer = timeout(limit, NodeSessionClient::new(channel).attach(request)).await;
+    matches!(answer, Ok(Err(refusal)) if std::error::Error::source(&refusal).is_none())
 }

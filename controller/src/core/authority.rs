@@ -36,7 +36,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const BEATS_OVERLAP: Duration = Duration::from_secs(120);
 
 pub(crate) struct Authorities {
-    pub(super) data: PathBuf,
+    pub data: PathBuf,
     held: RwLock<Held>,
 }
 

@@ -43,6 +43,7 @@ impl Core {
             up_millis: it.up.map(|up| up.as_millis() as u64),
             is_caught_up: it.up.is_some()
                 && it.findings.stalled_seconds.is_none()
+                && it.findings.vitals.as_ref().is_none_or(|it| it.disk.stores_writes())
                 && it.applied.is_some_and(|at| at + LAG >= newest),
         };
         Findings { voters: members.iter().filter(|it| it.role != Role::Learner).map(voter).collect(), pools }

@@ -28,6 +28,9 @@ const MOST_PARTS: u32 = 1024;
 /// Pause between two confirmations of leadership. Each costs a round of heartbeats between controllers. A host's lease is shortened
 /// by the age of the last confirmation.
 const CONFIRM: Duration = Duration::from_millis(200);
+/// More hosts than this need up to `RECONNECT_NANOS` to get their sessions from a new leader. Their probes would only slow it down.
+const MAX_HOSTS_AT_ONCE: usize = 100;
+const RECONNECT_NANOS: u64 = 120_000_000_000;
 
 /// Confirms at intervals that this controller leads, while it does. Runs until the process ends.
 pub(crate) async fn confirm(core: Arc<Core>) {
@@ -106,9 +109,23 @@ impl Listener {
             Verdict::Unproven => None,
             Verdict::Fresh => self.believe(&mut beat, leader),
         };
-        let ack =
-            Ack { node, seq: beat.seq, nonce: self.guard.nonce(), boottime_nanos: beat.boottime_nanos, leader, grant };
+        // A grant has its own proof. The claim only guides hosts, which must not stay with a leader that is cut off.
+        let leader = self.core.replica.leads_with_quorum();
+        let (term, generation) =
+            if leader { (self.core.replica.leadership().term, self.generation_due(node)) } else { (0, 0) };
+        let (seq, nonce, boottime_nanos) = (beat.seq, self.guard.nonce(), beat.boottime_nanos);
+        let ack = Ack { node, seq, nonce, boottime_nanos, leader, grant, term, generation };
         beat::encode_ack(&ack, &key).ok()
+    }
+
+    /// See [`Ack::generation`].
+    fn generation_due(&self, node: NodeId) -> u64 {
+        let (generation, hosts) = self
+            .core
+            .replica
+            .read(|state| (state.nodes().get(&node).map_or(0, |it| it.generation), state.nodes().len()));
+        let is_new = || self.core.with_telemetry(|it| it.clock.saturating_sub(it.leader_since) < RECONNECT_NANOS);
+        if hosts > MAX_HOSTS_AT_ONCE && is_new() { 0 } else { generation }
     }
 
     fn keys(&mut self, node: NodeId) -> Option<&[BeatKey]> {
@@ -139,14 +156,19 @@ impl Listener {
         });
         let Beat { node, incarnation, unanswered_millis, .. } = *beat;
         let standing = self.core.replica.read(|state| state.has_standing(node, incarnation));
+        let now = boottime();
         if beat.by_guard {
             return self.core.with_telemetry(|telemetry| {
+                telemetry.contact(node).note_beat(now, unanswered_millis);
                 telemetry.compare_clocks(node, incarnation, beat.boottime_nanos);
                 telemetry.believe_guard(node, incarnation, unanswered_millis, standing, leader)
             });
         }
         self.core.note_samples(node, std::mem::take(&mut beat.samples));
         self.core.with_telemetry(|telemetry| {
+            let contact = telemetry.contact(node);
+            contact.note_beat(now, unanswered_millis);
+            contact.note_vitals(now, beat.boottime_nanos, beat.vitals);
             if let Some(part) = &beat.status {
                 telemetry.note_status(node, &part.node);
             }

@@ -66,6 +66,9 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LAST_PAUSE: Duration = Duration::from_secs(1);
 
+/// Time to recover and report a lost host. Then it gets a session even unheard, because it may lack the key for its heartbeats.
+const RECOVERY_MILLIS: u64 = 15_000;
+
 type Down = mpsc::Sender<Result<Frame, Status>>;
 
 #[tonic::async_trait]
@@ -103,10 +106,15 @@ impl NodeSession for Sessions {
             return Err(ApiError::invalid("the first frame is not a hello, but must be").into());
         };
         receipt::check(&self.core, node, caller.receipt).await?;
+        must_be_heard_if_just_lost(&self.core, node, &caller).await?;
         // The host dates its outages by the first receipt.
         self.core.replica.until_time_is_known().await;
         identity::must_be_original(&self.core, node, &caller, (&address, source)).await?;
         self.core.with_telemetry(|telemetry| telemetry.greet(node));
+        if caller.nonce != 0 && caller.incarnation == 0 {
+            // An agent in a crash loop may not live to send a heartbeat.
+            self.core.with_telemetry(|telemetry| telemetry.contact(node).note_interruption(crate::core::boottime()));
+        }
         let key = holder.key;
         if self.core.replica.read(|state| state.nodes().get(&node).is_some_and(|row| row.keys.next == Some(key))) {
             let settle = Command::Cloud(CloudCommand::SettleKey { node, key });
@@ -319,6 +327,22 @@ impl Session {
     fn may_be_away(&self) -> bool {
         self.core.replica.read(|state| state.nodes().get(&self.node).is_some_and(Node::may_be_away))
     }
+}
+
+/// A session ends a loss. A host whose heartbeats do not pass would so keep its VMs from being recovered, and not run them either.
+async fn must_be_heard_if_just_lost(core: &Core, node: NodeId, caller: &Caller) -> Result<(), ApiError> {
+    let (now, began) = (core.replica.now(), Instant::now());
+    let is_just_lost = |row: &Node| row.state == NodeState::Lost && now.millis_since(row.changed_at) < RECOVERY_MILLIS;
+    // The heartbeats of a new process count only after its first session.
+    let must_be_heard =
+        caller.incarnation != 0 && core.replica.read(|state| state.nodes().get(&node).is_some_and(is_just_lost));
+    while must_be_heard && !core.with_telemetry(|telemetry| telemetry.contact(node).is_alive(crate::core::boottime())) {
+        if began.elapsed() >= LAST_PAUSE {
+            return Err(ApiError::new("unavailable", "this host is lost, and its heartbeats do not pass: check UDP"));
+        }
+        sleep(FIRST_PAUSE).await;
+    }
+    Ok(())
 }
 
 /// Counts the things that a command reports on.

@@ -162,6 +162,7 @@ async fn leases_are_renewed_while_every_thread_for_requests_is_busy() {
             nonce,
             unanswered_millis: 0,
             samples: Vec::new(),
+            vitals: Default::default(),
             status: None,
         };
         socket.send_to(&beat::encode(&message, &key).unwrap(), listen).unwrap();

@@ -62,6 +62,7 @@ pub async fn init(args: InitArgs) -> Result<InitOutcome> {
         advertise: args.advertise.clone(),
         timing: args.timing,
         snapshot_every: args.snapshot_every.unwrap_or_else(snapshot_every),
+        addresses: Default::default(),
         trial: false,
     };
     let credentials = Credentials::new(identity)?;
@@ -118,5 +119,10 @@ pub(crate) fn replica_config(config: &Config, data: PathBuf, credentials: &Crede
         timing: config.timing.raft(),
         knows: level::LATEST,
         snapshot_every: config.snapshot_every,
+        addresses: config
+            .addresses
+            .iter()
+            .filter_map(|(name, address)| Some((name.parse::<ControllerId>().ok()?.0, address.clone())))
+            .collect(),
     }
 }

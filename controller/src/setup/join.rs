@@ -57,6 +57,7 @@ pub async fn join(args: JoinArgs) -> Result<u64> {
         advertise: args.advertise,
         timing: args.timing,
         snapshot_every: args.snapshot_every.unwrap_or_else(snapshot_every),
+        addresses: Default::default(),
         trial: false,
     };
     config.save(&args.data)?;

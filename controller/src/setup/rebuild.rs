@@ -118,6 +118,7 @@ async fn from_backup(
         advertise: args.advertise,
         timing: args.timing,
         snapshot_every: args.snapshot_every.unwrap_or_else(snapshot_every),
+        addresses: Default::default(),
         trial: is_trial,
     };
     begin(&args.data, (state, backup.archive), header.term, &config, identity, Some((args.operator, digest)), then)

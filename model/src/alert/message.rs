@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::KINDS;
+use super::{KINDS, KINDS_AT_LEVEL_3};
 use crate::{Message, Notice, moment::moment_text};
 
 /// Limits each list of a message. It is more than the machines of a host.
@@ -15,7 +15,7 @@ impl Message {
     #[must_use]
     pub fn ordered(mut self) -> Self {
         for list in [&mut self.firing, &mut self.resolved] {
-            let place = |it: &Notice| KINDS.iter().position(|kind| *kind == it.kind).unwrap_or(KINDS.len());
+            let place = |it: &Notice| KINDS_AT_LEVEL_3.iter().position(|kind| *kind == it.kind).unwrap_or(KINDS.len());
             list.sort_by_cached_key(|it| (!it.is_critical(), place(it), it.kind.clone()));
             self.more += list.len().saturating_sub(MOST_NOTICES) as u64;
             list.truncate(MOST_NOTICES);

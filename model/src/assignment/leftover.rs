@@ -39,6 +39,7 @@ impl DesiredVm {
             devices: Default::default(),
             disk_images: Default::default(),
             metadata: Default::default(),
+            has_run: false,
         }
     }
 }

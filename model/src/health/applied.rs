@@ -13,6 +13,10 @@ fn unapplied<'a>(state: &'a State, node: &Node) -> &'a [Unapplied] {
     is_behind.then(|| state.surveys().get(&node.id)).flatten().map_or(&[], |survey| &survey.unapplied)
 }
 
+pub(crate) fn cannot_see_guests(state: &State, node: &Node) -> bool {
+    lacks(unapplied(state, node), Item::Guests)
+}
+
 fn lacks(all: &[Unapplied], item: Item) -> bool {
     // The list is sorted, and a full one may have been cut.
     all.iter().any(|it| it.item == item) || all.get(Survey::MOST_UNAPPLIED - 1).is_some_and(|last| last.item < item)

@@ -1,10 +1,10 @@
-//! The health of a host with its load: a host that stays saturated slows all its machines down.
+//! The health of a host with what its heartbeats tell: its load, and how well it does its work.
 
 use super::{Grade, Health, of_node};
 use crate::{
     Node, NodeState, State, Telemetry,
     plan::{load, moves},
-    telemetry::SATURATED_NANOS,
+    telemetry::{Contact, SATURATED_NANOS},
 };
 
 /// Adds to [`of_node`] what only the heartbeats tell.
@@ -40,5 +40,44 @@ pub fn of_loaded_node(state: &State, telemetry: &Telemetry, node: &Node) -> Heal
             .remedy("'journalctl -u trefoil-agent' on it says why.")
             .alert("node-without-session", node.id, format!("Node {} {what}.", node.name))
     });
-    findings.chain(apart).fold(health, Health::and)
+    findings.chain(apart).chain(of_vitals(node, &heard.contact, telemetry.clock)).fold(health, Health::and)
+}
+
+fn of_vitals(node: &Node, contact: &Contact, now: u64) -> impl Iterator<Item = Health> {
+    let when = |holds: bool, what: &str| holds.then(|| what.to_owned());
+    let findings = [
+        (
+            "node-disk",
+            contact.vitals.disk.complaint(),
+            "Check the disk of its data directory with df, dmesg and iostat.",
+        ),
+        (
+            "node-unstable",
+            when(contact.is_unstable(now), "keeps dropping out for seconds"),
+            "Its agent restarts or lacks CPU time, or its link flaps: see 'journalctl -u trefoil-agent' on it.",
+        ),
+        (
+            "node-unstable",
+            when(contact.vitals.hypervisor_flaps, "has a hypervisor that keeps failing and coming back"),
+            "See 'journalctl -u libvirtd' on it.",
+        ),
+        (
+            "node-starts-fail",
+            when(contact.vitals.starts_fail, "has failed to start several machines in a row"),
+            "'journalctl -u trefoil-agent' on it says why. Remove the cause, and restart its agent.",
+        ),
+        (
+            "host-went-back",
+            when(contact.went_back, "has started from an older copy of its data, so its machines have lost writes"),
+            "Put the newer copy back, or check its machines and restore them. Restart its agent to end this alert.",
+        ),
+    ];
+    findings.into_iter().filter_map(move |(kind, what, remedy)| {
+        let what = what?;
+        Some(Health::new(Grade::Degraded, format!("it {what}")).remedy(remedy).alert(
+            kind,
+            node.id,
+            format!("Node {} {what}.", node.name),
+        ))
+    })
 }

@@ -1,8 +1,10 @@
 //! The health of the controllers and of their quorum, as one of them sees it. A remedy that gives a copy up is named only while a
 //! majority has another.
 
-use super::{Grade, Health};
-use crate::{Controller, ControllerId, Timestamp, alert::Alert};
+use std::collections::BTreeMap;
+
+use super::{Grade, Health, controller_work::CHECK_LINK};
+use crate::{Controller, ControllerId, NodeId, Timestamp, alert::Alert, vitals::ControllerVitals};
 
 /// Clocks that differ by no more than this count as the same time. A larger difference would show on a bill.
 pub const SAME_MILLIS: u64 = 60_000;
@@ -20,6 +22,8 @@ pub struct QuorumSurvey {
     pub went_back: Option<String>,
     /// Addresses at which controllers from before a rebuilding answer.
     pub former: Vec<String>,
+    /// The names of the hosts that a member misses.
+    pub host_names: BTreeMap<NodeId, String>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -42,6 +46,10 @@ pub struct ControllerFindings {
     pub damage: Option<String>,
     /// The other member that its address leads to.
     pub answers_instead: Option<ControllerId>,
+    /// `None` if it does not answer, or is older than release 0.3.0.
+    pub vitals: Option<ControllerVitals>,
+    /// It runs, though it has not answered: small packets pass, or another member has just reached it.
+    pub is_running: bool,
 }
 
 impl QuorumSurvey {
@@ -64,6 +72,13 @@ impl QuorumSurvey {
             let remedy = "Start the others, or check this one's network: they may be working without it. Only if they are \
                           gone for good, see 'trefoil quorum recover --help'.";
             alerts.push(Alert::new("no-quorum", what, remedy));
+        } else if let Some(why) = self.why_nothing_commits().filter(|_| self.went_back.is_none()) {
+            let what = format!("The controllers answer, but {why}. Nothing can be changed.");
+            alerts.push(Alert::new(
+                "no-quorum",
+                what,
+                "Check their disks, and the links between them: see 'trefoil quorum status'.",
+            ));
         }
         if self.voters().count() == 2 {
             let what = "The cloud has two controllers, and can change nothing while either is down.";
@@ -102,6 +117,10 @@ impl QuorumSurvey {
             Health::new(grade, format!("it {what}")).remedy(remedy).alert(kind, "", sentence)
         };
         let Some(clock) = member.clock else {
+            if findings.is_running && findings.answers_instead.is_none() {
+                let what = "runs, but its link to another controller is cut, or loses large packets";
+                return found(Grade::Down, "controller-unreachable", what, CHECK_LINK);
+            }
             let (what, remedy) = match findings.answers_instead {
                 Some(other) => {
                     (format!("does not answer: its address leads to {other}"), "Correct that name or route.")
@@ -115,7 +134,12 @@ impl QuorumSurvey {
             all.push(Health::new(Grade::Degraded, "the quorum has gone back, so it changes nothing"));
         } else if !self.majority(|_, _| true) {
             all.push(Health::new(Grade::Degraded, "it has no majority, so it can change nothing"));
+        } else if self.why_nothing_commits().is_some() {
+            all.push(Health::new(Grade::Degraded, "the quorum commits nothing"));
         }
+        all.extend(
+            self.faults_of(member).into_iter().map(|(kind, what, remedy)| found(Grade::Degraded, kind, &what, remedy)),
+        );
         if findings.has_lost_entries {
             let remedy = "The leader sends them again. Unless somebody has put an old copy back, its disk loses synced \
                           writes: check the write cache. Restart it to end this alert.";

@@ -37,6 +37,13 @@ pub fn lost_host<'a>(state: &'a State, vm: &Vm) -> Option<&'a Node> {
 /// next request erases it, and it goes out of date when backups or the host's maintenance change.
 pub fn reason_of(state: &State, vm: &Vm) -> String {
     match lost_host(state, vm) {
+        Some(host) if state.awaits_other_host(vm) => {
+            let colon = if vm.reason.is_empty() { "" } else { ": " };
+            format!(
+                "its host {} was lost, and keeps its disk until another host takes it{colon}{}",
+                host.name, vm.reason
+            )
+        }
         Some(host) if vm.status() == Status::Lost => state.why_it_is_lost(vm, host),
         None if vm.waits_for_copy() => "it waits for the image, snapshot or clone that is being made of it".into(),
         None => {
@@ -64,6 +71,7 @@ fn of_volumes(state: &State, vm: &Vm) -> Health {
 pub fn next_try(state: &State, vm: &Vm) -> String {
     match lost_host(state, vm) {
         Some(host) if state.moves_when_resumed(host, vm) => format!("when {} is back, or recovery resumes", host.name),
+        Some(host) if state.awaits_other_host(vm) => format!("when there is room, or {} is back", host.name),
         Some(host) => format!("when {} is back", host.name),
         None if vm.retry_at.is_some() => String::new(),
         None if state.may_be_elsewhere(vm.id).is_some() => "when all nodes have reported".into(),
@@ -83,7 +91,10 @@ fn on_lost_host(state: &State, vm: &Vm, host: &Node) -> Health {
             return Health::new(Grade::Unknown, format!("its host {name} is lost, and removes it when it is back"))
                 .remedy("'trefoil vm delete --force' does not wait for that.");
         }
-        Status::Lost if state.cannot_be_judged(host).is_none() && state.is_recoverable(host, vm) => {
+        Status::Lost
+            if (state.cannot_be_judged(host).is_none() && state.is_recoverable(host, vm))
+                || (state.awaits_other_host(vm) && vm.reason.is_empty()) =>
+        {
             return Health::new(Grade::Changing, format!("its host {name} is lost, so it goes to another"));
         }
         Status::Lost => reason_of(state, vm),
@@ -94,6 +105,9 @@ fn on_lost_host(state: &State, vm: &Vm, host: &Node) -> Health {
         _ if host.may_be_away() => format!("Wait until {name} is back."),
         AutoRecovery::Paused | AutoRecovery::PausedByLosses { .. } => {
             format!("Wait until {name} is back, or an operator runs 'trefoil recovery resume'.")
+        }
+        AutoRecovery::Active if state.awaits_other_host(vm) => {
+            format!("Bring {name} back, or make room: it then starts from its backup.")
         }
         AutoRecovery::Active if state.tying_volume(vm).is_some() => {
             "Wait, or detach its local volumes with 'trefoil volume detach --force', and run 'trefoil vm recover'."
@@ -183,5 +197,8 @@ fn of_host(state: &State, vm: &Vm) -> Health {
 fn down(vm: &Vm, kind: &'static str, what: &str, reason: &str, remedy: &str) -> Health {
     let sentence = format!("Machine {} {what}{}{reason}.", vm.name, if reason.is_empty() { "" } else { ": " });
     let reason = if reason.is_empty() { format!("it {what}") } else { reason.into() };
-    Health::new(Grade::Down, reason).remedy(remedy).alert(kind, vm.id, sentence)
+    let mut health = Health::new(Grade::Down, reason).remedy(remedy).alert(kind, vm.id, sentence);
+    // A VM that has served and is down is an outage, whatever the cause.
+    health.alerts[0].critical |= (vm.existed && !vm.never_ran) || vm.loss.is_some();
+    health
 }

@@ -77,11 +77,13 @@ pub struct Notice {
     pub remedy: String,
     /// When it was last told.
     pub at: Timestamp,
+    /// Makes it critical, whatever its kind. Never stored below feature level 4.
+    pub critical: bool,
 }
 
 impl From<alert::Alert> for Notice {
-    fn from(alert::Alert { kind, id, what, remedy }: alert::Alert) -> Self {
-        Self { kind: kind.into(), id, what, remedy, at: Timestamp(0) }
+    fn from(alert::Alert { kind, id, what, remedy, critical }: alert::Alert) -> Self {
+        Self { kind: kind.into(), id, what, remedy, at: Timestamp(0), critical }
     }
 }
 
@@ -103,7 +105,7 @@ impl Notice {
     }
 
     pub fn is_critical(&self) -> bool {
-        alert::CRITICAL.contains(&&*self.kind)
+        self.critical || alert::CRITICAL_AT_LEVEL_3.contains(&&*self.kind)
     }
 }
 

@@ -19,7 +19,8 @@ pub struct Verdict<'a> {
 
 /// Returns a verdict for each node, in order of id.
 pub fn explain<'a>(state: &'a State, telemetry: &Telemetry, vm: &Vm) -> Vec<Verdict<'a>> {
-    let (need, mut ranking) = (state.need(vm), LoadRanking::new(state, telemetry));
+    let released = state.as_released(state.now(), vm);
+    let (need, mut ranking) = (state.need(released.as_ref().unwrap_or(vm)), LoadRanking::new(state, telemetry));
     let best = ranking.if_room(vm, |node, extra| state.may_hold(node, need, extra));
     let verdict = |node: &'a Node| {
         let is_here = vm.placement.is_some_and(|placement| placement.node == node.id);

@@ -36,6 +36,8 @@ struct Ranked<'a> {
     /// The candidate nodes, sorted by id, so that the lowest id wins a tie.
     seats: Vec<Seat<'a>>,
     order: Option<Order>,
+    /// Nodes that get a VM only if no other has room.
+    impaired: BTreeSet<NodeId>,
 }
 
 /// The seats, sorted by load. Built only after a VM has found room; until then one linear scan of the seats is enough.
@@ -143,13 +145,20 @@ impl<'a> Ranked<'a> {
         let (mut heard, mut reserved) = (Beside::new(&telemetry.nodes), Beside::new(&index.reserved));
         let (mut coming, mut machines) = (Beside::new(&index.coming), Beside::new(&index.vms_by_node));
         let open = state.nodes().values().filter(|node| takes_machines(node));
+        let mut impaired = BTreeSet::new();
         let seats: Vec<Seat> = open
             .map(|node| {
+                let heard = heard.get(node.id);
+                if heard.is_some_and(|it| it.is_impaired(telemetry.clock))
+                    || crate::health::cannot_see_guests(state, node)
+                {
+                    impaired.insert(node.id);
+                }
                 let mut seat = Seat {
                     node,
                     room: overcommit.of(node.capacity.minus(kept_back)),
                     promised: reserved.get(node.id).copied().unwrap_or_default(),
-                    used: used_permille(heard.get(node.id)),
+                    used: used_permille(heard),
                     soon: coming.get(node.id).copied().unwrap_or_default(),
                     extra: Planned::default(),
                     machines: machines.get(node.id).map_or(0, BTreeSet::len),
@@ -160,13 +169,25 @@ impl<'a> Ranked<'a> {
             })
             .collect();
         let noise = weights.iter().map(|weight| weight.saturating_mul(NOISE_PERMILLE)).fold(0, u64::saturating_add);
-        Self { weights, noise, seats, order: None }
+        Self { weights, noise, seats, order: None, impaired }
     }
 
     fn least_loaded(&mut self, size: Capacity, fits: impl Fn(&Node, &Planned) -> bool) -> Option<NodeId> {
+        let sound = self.least_loaded_among(false, size, &fits);
+        if sound.is_some() || self.impaired.is_empty() { sound } else { self.least_loaded_among(true, size, &fits) }
+    }
+
+    fn least_loaded_among(
+        &mut self,
+        impaired: bool,
+        size: Capacity,
+        fits: impl Fn(&Node, &Planned) -> bool,
+    ) -> Option<NodeId> {
         let takes = |index: SeatIndex| {
             let seat = &self.seats[index];
-            size.fits_in(seat.room.minus(seat.promised)) && fits(seat.node, &seat.extra)
+            size.fits_in(seat.room.minus(seat.promised))
+                && self.impaired.contains(&seat.node.id) == impaired
+                && fits(seat.node, &seat.extra)
         };
         let width = self.noise.max(1);
         let order = match &mut self.order {

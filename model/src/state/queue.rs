@@ -28,7 +28,7 @@ pub struct Queue {
 }
 
 impl Queue {
-    pub(super) fn insert(&mut self, vm: &Vm) {
+    pub(crate) fn insert(&mut self, vm: &Vm) {
         self.foremost.extend((vm.priority == Balancer::PRIORITY).then_some(vm.id));
         let lines = self.tenants.entry(vm.tenant).or_default();
         lines.entry(kind_of(vm)).or_default().insert((Reverse(vm.priority), vm.id));

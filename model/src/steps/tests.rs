@@ -55,6 +55,7 @@ pub(super) fn vm(id: u64, epoch: u64, power: Power) -> DesiredVm {
         devices: Default::default(),
         disk_images: Vec::new(),
         metadata: Default::default(),
+        has_run: false,
         ssh_keys: vec![],
         user_data: String::new(),
         deleted: false,

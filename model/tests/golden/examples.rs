@@ -90,7 +90,8 @@ pub fn of_level_3() -> Vec<Entry> {
 fn unattended() -> impl Iterator<Item = Command> {
     use {AlertCommand as A, UpkeepCommand as U};
     let (tenant, node, vm, name) = (TenantId(1), NodeId(1), VmId(1), || "ops".to_owned());
-    let notice = || Notice { kind: "node-lost".into(), id: name(), what: name(), remedy: name(), at: Timestamp(5) };
+    let (at, critical) = (Timestamp(5), false);
+    let notice = || Notice { kind: "node-lost".into(), id: name(), what: name(), remedy: name(), at, critical };
     let alerts = [
         A::CreateReceiver {
             key: (tenant, name()),

@@ -82,6 +82,8 @@ pub fn normalised(state: &State, mut assignment: Assignment) -> Assignment {
         // The parent is only a hint. A host that uses an outdated parent learns that when it reports.
         desired.backup.iter_mut().for_each(|backup| backup.parent = None);
         if state.vms().get(&desired.vm).is_none_or(|vm| vm.existed) {
+            // Only a new process of the agent needs it, and that gets a whole assignment.
+            desired.has_run = false;
             desired.image.sources.clear();
             desired.image.parents.iter_mut().for_each(|parent| parent.sources.clear());
         }

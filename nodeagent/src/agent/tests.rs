@@ -109,6 +109,8 @@ impl Controller {
             let Ok(beat) = beat::decode(&buffer[..length], &key) else { continue };
             let verdict = guard.check(&beat);
             let ack = Ack {
+                term: 0,
+                generation: 0,
                 node: beat.node,
                 seq: beat.seq,
                 nonce: guard.nonce(),

@@ -11,7 +11,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use api::beat::{StatusPart, split_status};
-use model::{lease::STANDBY_NANOS, permit::Permit, telemetry::Sample};
+use model::{lease::STANDBY_NANOS, permit::Permit, telemetry::Sample, vitals::AgentVitals};
 use tokio::sync::watch;
 
 use crate::{
@@ -35,6 +35,14 @@ pub struct Content {
     pub samples: Vec<Sample>,
 }
 
+/// A controller that has answered as the leader. See [`api::beat::Ack`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Leader {
+    pub address: SocketAddr,
+    pub term: u64,
+    pub generation: u64,
+}
+
 pub enum BeatSender {
     Agent(AgentSender),
     Guard(GuardSender),
@@ -45,7 +53,8 @@ pub struct AgentSender {
     pub leases: Arc<Leases>,
     pub incarnation: watch::Receiver<u64>,
     /// Receives the leader's address with each of its answers.
-    pub leader: watch::Sender<Option<SocketAddr>>,
+    pub leader: watch::Sender<Option<Leader>>,
+    leader_heard_at: u64,
     status_at: u64,
     /// The uplink in the last status. A change is sent at once.
     uplink_works: Option<bool>,
@@ -100,11 +109,23 @@ impl BeatSender {
         }
     }
 
-    /// Records a controller's answer. `leader` is that controller's address if it is the leader.
-    pub fn heard(&mut self, leader: Option<SocketAddr>) {
+    pub fn vitals(&self, controller: SocketAddr, unanswered_millis: u64) -> AgentVitals {
+        match self {
+            Self::Agent(agent) => agent.view.attachment.vitals.for_heartbeat(controller, unanswered_millis),
+            Self::Guard(_) => AgentVitals::default(),
+        }
+    }
+
+    /// Records a controller's answer.
+    pub fn heard(&mut self, leader: Option<Leader>) {
         if let Self::Agent(agent) = self {
             agent.contact.heard();
-            if leader.is_some() {
+            // A deposed leader may not know it yet. But a rebuilt quorum begins with a lower term.
+            let (now, known) = (clock::boottime_millis(), agent.leader.borrow().map_or(0, |it| it.term));
+            if leader
+                .is_some_and(|it| it.term == 0 || it.term >= known || now >= agent.leader_heard_at + CUT_OFF_MILLIS)
+            {
+                agent.leader_heard_at = now;
                 agent.leader.send_replace(leader);
             }
         }
@@ -116,7 +137,7 @@ impl AgentSender {
         view: Arc<View>,
         leases: Arc<Leases>,
         incarnation: watch::Receiver<u64>,
-        leader: watch::Sender<Option<SocketAddr>>,
+        leader: watch::Sender<Option<Leader>>,
     ) -> Self {
         let contact = Contact { heard_at: clock::boottime_millis(), lost: false, cut_off_at: None };
         Self {
@@ -124,6 +145,7 @@ impl AgentSender {
             leases,
             incarnation,
             leader,
+            leader_heard_at: 0,
             status_at: 0,
             uplink_works: None,
             routed: 0,

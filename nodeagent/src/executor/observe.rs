@@ -39,7 +39,8 @@ pub fn guests<'a>(
         under.iter().flat_map(|it| &it.vms).filter(|it| it.devices.revision > 0).map(|it| it.vm).collect();
     let blocking = host.clone();
     let scanned = spawn_blocking(move || {
-        let (guests, storage) = volumes::scan(&*blocking.hypervisor)?;
+        let (guests, storage) =
+            blocking.view.attachment.vitals.measure_scan(|| volumes::scan(&*blocking.hypervisor))?;
         let images = images(&blocking.images);
         let pinned_images = pinned(&images, &*blocking.hypervisor)?;
         let sizes = blocking.hypervisor.sizes()?;

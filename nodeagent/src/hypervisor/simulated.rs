@@ -153,6 +153,7 @@ impl Simulated {
 
     /// Updates all guests: applies arrivals, shutdowns that are due by now, and requests in the control file.
     fn look(&self) -> Result<MutexGuard<'_, State>> {
+        control::suffer_fault(self.dirs.root(), false)?;
         self.obey_control()?;
         let mut state = self.lock();
         let now = now_nanos();
@@ -201,6 +202,7 @@ impl Simulated {
 
     /// Fails at the configured rate, by a random sequence derived from the seed.
     fn chance(&self, doing: &str) -> Result<()> {
+        control::suffer_fault(self.dirs.root(), true)?;
         let mut state = self.lock();
         state.random = state.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         if mix(state.random) % 1000 < self.config.failure_permille {

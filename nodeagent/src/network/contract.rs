@@ -99,6 +99,7 @@ pub fn vm(vm: VmId, name: &str) -> DesiredVm {
         devices: Default::default(),
         disk_images: vec![],
         metadata: Default::default(),
+        has_run: false,
     }
 }
 

@@ -10,8 +10,7 @@ const INSTALL_MILLIS: u64 = 600_000;
 /// Entries in one replicated batch; its bytes are bounded where the log is read.
 const MAX_BATCH_ENTRIES: u64 = 1024;
 
-/// Timers for heartbeats and elections. After a leader's death writes stop for about `election_max` plus a random
-/// time between `election_min` and `election_max`.
+/// Timers for heartbeats and elections. When a leader falls silent, writes stop for about `election_max`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     pub heartbeat_millis: u64,

@@ -20,6 +20,7 @@ async fn a_snapshot_that_is_skipped_is_acknowledged_only_after_the_log_is_synced
         credentials: Credentials::new(authority.issue(&id.to_string()).unwrap()).unwrap(),
         timing: Timing::NOISY,
         knows: model::level::LATEST,
+        addresses: Default::default(),
         snapshot_every: ReplicaConfig::SNAPSHOT_EVERY,
     };
     let replica = Replica::open(config).await.unwrap();

@@ -136,6 +136,7 @@ impl Quorum {
             timing: self.timing,
             knows: self.knows.get(&id).copied().unwrap_or(model::level::LATEST),
             snapshot_every: SNAPSHOT_EVERY,
+            addresses: Default::default(),
         }
     }
 

@@ -35,20 +35,13 @@ impl Service {
             tenant => Some(self.core.replica.read(|state| resolve::tenant(state, &caller, tenant).map(|row| row.id))?),
         };
         let (mut reply, mut counts) = (proto::ListAlertsReply::default(), BTreeMap::new());
-        let mut add = |Alert { kind, id, what, remedy }| {
+        let mut add = |Alert { kind, id, what, remedy, critical }| {
             let count = counts.entry(kind).or_insert(0);
             *count += 1;
             if *count > MOST_OF_A_KIND {
                 reply.more += 1;
             } else {
-                reply.alerts.push(proto::Alert {
-                    kind: kind.into(),
-                    id,
-                    what,
-                    remedy,
-                    critical: alert::CRITICAL.contains(&kind),
-                    silenced: false,
-                });
+                reply.alerts.push(proto::Alert { kind: kind.into(), id, what, remedy, critical, silenced: false });
             }
         };
         if caller.sees_all() {
@@ -63,8 +56,8 @@ impl Service {
         self.core.replica.read(|state| {
             reply.has_receiver = state.receivers_of(audience).any(|(_, it)| it.kind != model::ReceiverKind::Ping);
             for it in reply.alerts.iter_mut().filter(|_| caller.sees_all()) {
-                let proto::Alert { kind, id, what, remedy, .. } = it.clone();
-                it.silenced = state.is_silenced(&model::Notice { kind, id, what, remedy, at: now }, now);
+                let proto::Alert { kind, id, what, remedy, critical, .. } = it.clone();
+                it.silenced = state.is_silenced(&model::Notice { kind, id, what, remedy, at: now, critical }, now);
             }
         });
         Ok(reply)
@@ -116,7 +109,11 @@ pub(in crate::service) async fn survey(core: &Core) -> Surveyed {
         clock: it.clock,
         findings: it.findings.clone(),
     };
+    let missed =
+        status.members.iter().filter_map(|it| it.findings.vitals.as_ref()?.hosts.as_ref()).flat_map(|it| &it.missed);
+    let names = |state: &State| missed.filter_map(|(id, _)| Some((*id, state.nodes().get(id)?.name.clone()))).collect();
     let survey = QuorumSurvey {
+        host_names: core.replica.read(names),
         members: status.members.iter().map(member).collect(),
         time: status.time,
         states_differ: !status.hashes_agree,

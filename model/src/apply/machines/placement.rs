@@ -10,6 +10,8 @@ use crate::{
 impl State {
     pub(in crate::apply) fn place_vm(&mut self, m: EntryContext, id: VmId, node: NodeId) -> Applied {
         let vm = self.vms.get(&id).ok_or_else(|| check::missing(Noun::Vm, id))?;
+        let released = self.as_released(m.now, vm);
+        let vm = released.as_ref().unwrap_or(vm);
         if !vm.wants_host() {
             return Err(Rejection::Stale(format!("{id} does not wait for a node")));
         }
@@ -19,6 +21,11 @@ impl State {
         let host = self.nodes.get(&node).ok_or_else(|| check::missing(Noun::Node, node))?;
         self.may_hold(host, self.need(vm), &Planned::default())?;
         let mut vm = vm.clone();
+        if let Some(released) = released {
+            self.meter_vm(m.now, &released);
+            self.put_vm(released);
+            self.announce_loss(m, id);
+        }
         vm.placement = Some(Placement { node, epoch: m.index });
         self.settle_hardware(&mut vm.hardware, node);
         vm.started_on = None;
@@ -36,7 +43,7 @@ impl State {
 
     pub(in crate::apply) fn defer_vm(&mut self, id: VmId, reason: &str) -> Applied {
         let vm = self.vms.get(&id).ok_or_else(|| check::missing(Noun::Vm, id))?;
-        if !vm.wants_host() {
+        if !vm.wants_host() && !self.awaits_other_host(vm) {
             return Err(Rejection::Stale(format!("{id} does not wait for a node")));
         }
         let mut vm = vm.clone();

@@ -5,9 +5,10 @@
 
 use crate::{
     AutoRecovery, Cause, DiskSource, Image, ImageId, Loss, Node, NodeId, NodeState, Noun, Phase, Placement, Rejection,
-    Reply, Stage, State, Status, Vm, VmId, Wanted,
+    Reply, Stage, State, Status, Timestamp, Vm, VmId, Wanted,
     amount::size_text,
     apply::{Applied, EntryContext, check},
+    level::PARTIAL_FAILURES,
     setting,
 };
 
@@ -30,7 +31,14 @@ impl State {
         let window = self.setting(setting::PAUSE_WINDOW);
         let fresh = |node: &Node| m.now.millis_since(node.changed_at) <= window && !node.may_be_away();
         let lost = self.index.lost_nodes.iter().filter_map(|id| self.nodes.get(id)).filter(|node| fresh(node)).count();
-        let (lost, all) = (lost as u64, self.nodes.len() as u64);
+        // Leases end up to a heartbeat apart, but all hosts of one failure are silent seconds before the first is lost.
+        let counts_silent = self.knows(PARTIAL_FAILURES) && self.cluster().auto_recovery == AutoRecovery::Active;
+        let silent = self
+            .nodes
+            .values()
+            .take_while(|_| counts_silent)
+            .filter(|node| node.state == NodeState::Silent && fresh(node));
+        let (lost, all) = ((lost + silent.count()) as u64, self.nodes.len() as u64);
         let many = lost >= self.setting(setting::PAUSE_COUNT);
         if many
             && lost * 1000 > all * self.setting(setting::PAUSE_SHARE)
@@ -73,13 +81,13 @@ impl State {
         (vm.deadline, vm.retry_at, vm.changed_at) = (None, None, m.now);
         // The other host of a move no longer has the VM in its assignment, and sets its copy aside.
         vm.migration = None;
-        if stays.is_none() && self.may_move(&vm) {
+        if stays.is_none() && self.may_move(&vm) && !self.keeps_disk_until_placed(&vm) {
             vm.reason = format!("its host {} was lost", node.name);
-            self.part_from_disk(m, &mut vm);
+            self.part_from_disk(m.now, &mut vm);
             (vm.placement, vm.phase, vm.attempts) = (None, None, 0);
         } else {
-            vm.reason = self.why_it_is_lost(&vm, node);
             vm.phase = Some(Phase::Lost);
+            vm.reason = if self.awaits_other_host(&vm) { String::new() } else { self.why_it_is_lost(&vm, node) };
             // Let the host try failed steps again when it is back: nothing else would ask for that.
             vm.tries += 1;
         }
@@ -117,8 +125,31 @@ impl State {
     pub(crate) fn is_recoverable(&self, node: &Node, vm: &Vm) -> bool {
         // A migrating VM that has already left the lost host needs no recovery. It waits for its destination's report.
         let left = vm.is_moving() && vm.migration.is_some_and(|migration| migration.left);
-        let moves = || self.machines_stay(node).is_none() && self.may_move(vm);
+        let moves = || self.machines_stay(node).is_none() && self.may_move(vm) && !self.keeps_disk_until_placed(vm);
         vm.wanted != Wanted::Deleted && !vm.ghost && !left && (vm.phase != Some(Phase::Lost) || moves())
+    }
+
+    /// Returns whether leaving its host would cost the VM data. It then stays there until `Place`, in case the host returns.
+    fn keeps_disk_until_placed(&self, vm: &Vm) -> bool {
+        self.knows(PARTIAL_FAILURES) && vm.existed && !vm.disposable && !self.has_only_volumes(vm)
+    }
+
+    /// Returns whether the VM has its disk on a lost host, and lacks only room elsewhere to start from its backup.
+    pub(crate) fn awaits_other_host(&self, vm: &Vm) -> bool {
+        let host = vm.placement.and_then(|placement| self.nodes.get(&placement.node));
+        vm.phase == Some(Phase::Lost)
+            && self.keeps_disk_until_placed(vm)
+            && self.may_move(vm)
+            && host.is_some_and(|node| self.why_not_recover(node).is_none())
+    }
+
+    /// Returns such a VM as it would be without its host and its disk.
+    pub(crate) fn as_released(&self, now: Timestamp, vm: &Vm) -> Option<Vm> {
+        let mut vm = self.awaits_other_host(vm).then(|| vm.clone())?;
+        self.part_from_disk(now, &mut vm);
+        (vm.placement, vm.migration, vm.phase, vm.attempts) = (None, None, None, 0);
+        (vm.deadline, vm.retry_at, vm.changed_at) = (None, None, now);
+        Some(vm)
     }
 
     /// Returns whether the VM may go to another host. A stopped VM stays with its host's disk until its owner wants it to run.
@@ -139,12 +170,12 @@ impl State {
     }
 
     /// Discards the VM's disk. Call it only if [`Self::may_part_from_disk`] allows that.
-    pub(in crate::apply) fn part_from_disk(&self, m: EntryContext, vm: &mut Vm) {
+    pub(in crate::apply) fn part_from_disk(&self, now: Timestamp, vm: &mut Vm) {
         if self.has_only_volumes(vm) {
             vm.existed = false;
         } else if vm.existed {
             let backup = self.safe_backup(vm).filter(|_| !vm.disposable);
-            give_disk_up(m, vm, backup);
+            give_disk_up(now, vm, backup);
             // A newer disk begins empty, even if the backup has a removed disk of the same name.
             vm.disks.first_added = backup.and_then(|image| image.backup).map(|of| of.disks_revision + 1);
         }
@@ -214,7 +245,7 @@ impl State {
         let (stays, root) = (vm.placement.is_some() && lost.is_none(), self.root_volume(id));
         let keeps_root = from == DiskSource::NewestBackup && !stays && root.is_some_and(|it| it.stage != Stage::Failed);
         if keeps_root && self.has_only_volumes(&vm) {
-            self.part_from_disk(m, &mut vm);
+            self.part_from_disk(m.now, &mut vm);
             self.begin_anew(m, vm, false);
             return Ok(Reply::Vm(id));
         }
@@ -242,7 +273,7 @@ impl State {
             return Err(check::in_use(Noun::Vm, &vm.name, why));
         }
         vm.set_aside = self.set_aside_after_replacing(m, &vm);
-        give_disk_up(m, &mut vm, next);
+        give_disk_up(m.now, &mut vm, next);
         vm.backups.answered = vm.backups.asked;
         if !keeps_root {
             self.replace_root(m, &vm, vm.base())?;
@@ -289,11 +320,11 @@ impl State {
 }
 
 /// Records the loss of a VM's disk. The next disk is made from `next`, or from the VM's first image.
-fn give_disk_up(m: EntryContext, vm: &mut Vm, next: Option<&Image>) {
+fn give_disk_up(now: Timestamp, vm: &mut Vm, next: Option<&Image>) {
     if vm.existed {
         let node = vm.placement.map(|placement| placement.node);
         let own = next.and_then(|image| image.backup).filter(|of| of.vm == vm.id);
-        vm.loss = Some(Loss { node, at: m.now, data_from: own.map(|of| of.taken_at) });
+        vm.loss = Some(Loss { node, at: now, data_from: own.map(|of| of.taken_at) });
     }
     (vm.restored_from, vm.existed) = (next.map(|image| image.id), false);
     vm.disks.first_added = None;

@@ -29,7 +29,9 @@ impl State {
             C::Silence { on, kind, millis, reason } => {
                 check::between("for_millis", *millis, 1000, Silence::MOST_MILLIS)?;
                 check::line("reason", reason, 200)?;
-                if !kind.is_empty() && !alert::KINDS.contains(&&**kind) {
+                let kinds =
+                    if self.knows(crate::level::PARTIAL_FAILURES) { &alert::KINDS } else { alert::KINDS_AT_LEVEL_3 };
+                if !kind.is_empty() && !kinds.contains(&&**kind) {
                     return Err(check::invalid("kind", kind, "a kind of alert, such as node-lost"));
                 }
                 let count = self.silences.values().filter(|it| it.until > m.now).count();
@@ -125,7 +127,8 @@ impl State {
             moment_text(from.0)
         );
         let remedy = "If its node returns, 'trefoil quarantine list' has the newer disk.".into();
-        let notice = Notice { kind: "vm-lost-writes".into(), id: id.to_string(), what, remedy, at: m.now };
+        let notice =
+            Notice { kind: "vm-lost-writes".into(), id: id.to_string(), what, remedy, at: m.now, critical: false };
         [OPERATORS, vm.tenant].into_iter().for_each(|audience| self.announce(audience, notice.clone()));
     }
 }

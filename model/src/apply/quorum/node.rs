@@ -211,7 +211,7 @@ impl State {
                 self.strand(m, vm, format!("its host {name} was removed, and its disk with it"));
                 continue;
             }
-            self.part_from_disk(m, &mut vm);
+            self.part_from_disk(m.now, &mut vm);
             (vm.placement, vm.migration, vm.phase, vm.attempts) = (None, None, None, 0);
             (vm.deadline, vm.retry_at, vm.changed_at) = (None, None, m.now);
             vm.reason = format!("its host {name} was removed");

@@ -2,13 +2,15 @@
 //!
 //! `DIR/sim-control.json`: `{"crash": ["vm-1"], "shut_down": ["vm-2"], "power_failure": false}`, with the parts of [`Control`],
 //! each optional. Write it under another name and rename it.
+//!
+//! `DIR/sim-fault` makes the hypervisor itself fail while it exists. It has one word: `hung`, `slow`, `down` or `broken`.
 
-use std::{fs, io, path::Path};
+use std::{fs, io, path::Path, thread, time::Duration};
 
 use model::VmId;
 use serde::{Deserialize, Deserializer, de::Error};
 
-use super::super::{Result, guest_dir::failed};
+use super::super::{HypervisorError, Result, guest_dir::failed};
 
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -64,6 +66,25 @@ impl Control {
         Ok(serde_json::from_slice(&bytes)
             .inspect_err(|e| tracing::warn!(error = %e, "the control file of the simulation is not understood"))
             .ok())
+    }
+}
+
+/// Delays or fails a call as `sim-fault` says. A broken hypervisor fails only the calls that make or start a guest.
+pub fn suffer_fault(dir: &Path, starts_guest: bool) -> Result<()> {
+    const DELAY: Duration = Duration::from_millis(300);
+    loop {
+        let fault = fs::read(dir.join("sim-fault")).unwrap_or_default();
+        match (fault.trim_ascii(), starts_guest) {
+            (b"hung", _) => thread::sleep(DELAY),
+            (b"slow", _) => {
+                thread::sleep(DELAY);
+                return Ok(());
+            }
+            (b"down", _) | (b"broken", true) => {
+                return Err(HypervisorError::Transient("simulated failure of the hypervisor".into()));
+            }
+            _ => return Ok(()),
+        }
     }
 }
 

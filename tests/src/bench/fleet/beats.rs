@@ -153,6 +153,7 @@ fn next_beat(host: &Host, seq: u64, nonce: u64, waiting: &mut VecDeque<Sample>) 
         nonce,
         unanswered_millis: 0,
         samples: if status.is_none() { beat::take_samples(waiting) } else { Vec::new() },
+        vitals: Default::default(),
         status,
     };
     beat::encode(&message, &host.key).expect("a beat with one short status fits")

@@ -1,0 +1,67 @@
+//! Judges controllers that answer by their work: commits, disks and links (ADR 0128).
+
+use super::{QuorumSurvey, SurveyedMember};
+use crate::{ControllerId, vitals::ControllerVitals};
+
+/// Time without a leader, or without a commit, that no election explains.
+const OUTAGE_MILLIS: u64 = 5_000;
+/// Limits the hosts that one alert names.
+const MAX_NAMED_HOSTS: usize = 5;
+
+pub(super) const CHECK_LINK: &str = "Check the firewall, the route and the MTU between them, in both directions.";
+
+impl QuorumSurvey {
+    /// Says why a majority that answers changes nothing.
+    pub(super) fn why_nothing_commits(&self) -> Option<&'static str> {
+        let leading = self.vitals().filter(|(id, it)| it.leader == Some(*id));
+        if leading.max_by_key(|(_, it)| it.term).is_some_and(|(_, it)| it.commit_wait_millis >= OUTAGE_MILLIS) {
+            return Some("no majority stores the leader's writes");
+        }
+        let shortest = self.vitals().map(|(_, it)| it.leaderless_millis).min()?;
+        (shortest >= OUTAGE_MILLIS).then_some("they have no leader")
+    }
+
+    /// Returns the kind, the complaint and the remedy of each finding.
+    pub(super) fn faults_of(&self, member: &SurveyedMember) -> Vec<(&'static str, String, &'static str)> {
+        let Some(own) = &member.findings.vitals else { return Vec::new() };
+        let check_disk = "Check it with dmesg and iostat. Give the controller a disk that guests do not use.";
+        let mut all = Vec::from_iter(own.disk.complaint().map(|what| ("controller-disk", what, check_disk)));
+
+        if own.is_starved {
+            all.push((
+                "controller-stalled",
+                "keeps standing still for over half a second".into(),
+                "Check its machine for lack of CPU time, and for swapping.",
+            ));
+        }
+
+        let unreached = self.vitals().filter(|(id, _)| own.links.contains(&(*id, false)));
+        let names: Vec<String> = unreached.map(|(id, _)| id.to_string()).collect();
+        if !names.is_empty() {
+            all.push((
+                "controller-link",
+                format!("gets no full-size packets through to {}", names.join(", ")),
+                CHECK_LINK,
+            ));
+        }
+
+        let has_contact = |node| self.vitals().filter_map(|(_, it)| it.hosts.as_ref()).any(|it| it.has_contact(node));
+        let missed = own.hosts.iter().flat_map(|it| &it.missed).filter(|(node, lasts)| *lasts && has_contact(*node));
+        let mut names: Vec<&str> = missed.filter_map(|(node, _)| Some(self.host_names.get(node)?.as_str())).collect();
+        if !names.is_empty() {
+            let more = if names.len() > MAX_NAMED_HOSTS { " and more" } else { "" };
+            names.truncate(MAX_NAMED_HOSTS);
+            let what = format!("has no working link to {}{more}, unlike another controller", names.join(", "));
+            all.push((
+                "controller-host-link",
+                what,
+                "Hosts need its port by TCP and UDP. Check the firewall, the route and the MTU.",
+            ));
+        }
+        all
+    }
+
+    pub(super) fn vitals(&self) -> impl Iterator<Item = (ControllerId, &ControllerVitals)> {
+        self.members.iter().filter_map(|it| Some((it.id, it.findings.vitals.as_ref()?)))
+    }
+}

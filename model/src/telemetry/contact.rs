@@ -1,0 +1,146 @@
+//! Follows how well each host does its work, from the arrival and the vitals of its heartbeats (ADR 0128).
+
+use super::{Heard, Telemetry};
+use crate::{
+    NodeId, NodeState, State,
+    lease::{BEAT_NANOS, LEASE_NANOS},
+    vitals::{AgentVitals, DiskState, HostContacts},
+};
+
+const MILLI: u64 = 1_000_000;
+/// Ages of the last heartbeat up to which a contact is certain, and possible. They are far apart, so that controllers never
+/// disagree about a host that has just died.
+const CERTAIN_NANOS: u64 = 1_100 * MILLI;
+const POSSIBLE_NANOS: u64 = 1_750 * MILLI;
+/// A gap of two heartbeats is an interruption.
+const MIN_GAP_NANOS: u64 = 1_250 * MILLI;
+/// Interruptions are forgotten after this time without one.
+const STABLE_NANOS: u64 = 15_000 * MILLI;
+/// Interruptions after which a host gets new VMs last. One more raises an alert.
+const MAX_INTERRUPTIONS: u32 = 3;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Contact {
+    /// When heartbeats last went both ways, and since when they have without a gap.
+    at: u64,
+    since: u64,
+    /// When the agent sent its last heartbeat, on its own clock. A controller that lags sees no gaps in these.
+    sent_at: u64,
+    interruptions: u32,
+    interrupted_at: u64,
+    pub vitals: AgentVitals,
+    /// The agent has started with an older receipt than it had synced.
+    pub went_back: bool,
+}
+
+impl Contact {
+    /// Records a heartbeat of the agent or its guard, which has had no answer for `unanswered_millis`.
+    pub fn note_beat(&mut self, now: u64, unanswered_millis: u64) {
+        if unanswered_millis.saturating_mul(MILLI) < BEAT_NANOS * 3 / 2 {
+            if now.saturating_sub(self.at) > POSSIBLE_NANOS {
+                self.since = now;
+            }
+            self.at = now;
+        }
+    }
+
+    pub fn note_vitals(&mut self, now: u64, sent_at: u64, vitals: AgentVitals) {
+        let is_new_process = vitals.process != self.vitals.process;
+        if !is_new_process && vitals.process != 0 && sent_at < self.sent_at {
+            return;
+        }
+        if self.sent_at != 0 && (is_new_process || sent_at.abs_diff(self.sent_at) >= MIN_GAP_NANOS) {
+            self.note_interruption(now);
+        }
+        if is_new_process {
+            self.went_back = vitals.process != 0 && vitals.first_receipt < self.vitals.last_receipt;
+        }
+        (self.sent_at, self.vitals) = (sent_at, vitals);
+    }
+
+    /// Records a restart of the agent, or a gap in its heartbeats. One restart shows as both.
+    pub fn note_interruption(&mut self, now: u64) {
+        if now.saturating_sub(self.interrupted_at) >= MIN_GAP_NANOS {
+            (self.interruptions, self.interrupted_at) = (self.recent_interruptions(now).saturating_add(1), now);
+        }
+    }
+
+    /// Returns whether heartbeats go both ways.
+    pub fn is_alive(&self, now: u64) -> bool {
+        now.saturating_sub(self.at) <= POSSIBLE_NANOS
+    }
+
+    pub(crate) fn is_unstable(&self, now: u64) -> bool {
+        self.recent_interruptions(now) > MAX_INTERRUPTIONS
+    }
+
+    fn recent_interruptions(&self, now: u64) -> u32 {
+        if now.saturating_sub(self.interrupted_at) < STABLE_NANOS { self.interruptions } else { 0 }
+    }
+}
+
+impl Heard {
+    /// Returns whether a VM that is placed on this host would probably not start soon.
+    pub(crate) fn is_impaired(&self, now: u64) -> bool {
+        let AgentVitals { disk, starts_fail, tcp_fails, hypervisor_hangs, hypervisor_flaps, .. } = self.contact.vitals;
+        disk != DiskState::Ok
+            || starts_fail
+            || tcp_fails
+            || hypervisor_hangs
+            || hypervisor_flaps
+            || self.contact.recent_interruptions(now) >= MAX_INTERRUPTIONS
+    }
+}
+
+impl Telemetry {
+    pub fn contact(&mut self, node: NodeId) -> &mut Contact {
+        &mut self.nodes.entry(node).or_default().contact
+    }
+
+    pub fn host_contacts(&self, state: &State) -> HostContacts {
+        let (mut all, never) = (HostContacts::default(), Contact::default());
+        for node in state.nodes().values().filter(|node| node.state != NodeState::Joined) {
+            let contact = self.nodes.get(&node.id).map_or(&never, |heard| &heard.contact);
+            let age = if contact.vitals.tcp_fails { u64::MAX } else { self.clock.saturating_sub(contact.at) };
+            all.certain += u64::from(age <= CERTAIN_NANOS);
+            all.possible += u64::from(age <= POSSIBLE_NANOS);
+            let is_steady = age <= CERTAIN_NANOS && self.clock.saturating_sub(contact.since) > POSSIBLE_NANOS;
+            if !is_steady && all.missed.len() < HostContacts::MAX_MISSED {
+                all.missed.push((node.id, age >= LEASE_NANOS));
+            }
+        }
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_process_that_starts_with_an_older_receipt_has_gone_back() {
+        let mut contact = Contact::default();
+        let beats = [
+            (1, 0, 50, false),
+            (2, 50, 60, false),
+            (3, 50, 50, true),
+            (3, 50, 70, true),
+            (4, 75, 75, false),
+            (0, 0, 0, false),
+        ];
+        for (at, (process, first_receipt, last_receipt, went_back)) in (1..).zip(beats) {
+            contact.note_vitals(at, at, AgentVitals { process, first_receipt, last_receipt, ..Default::default() });
+            assert_eq!(contact.went_back, went_back, "heartbeat {at}");
+        }
+    }
+
+    #[test]
+    fn gaps_count_on_the_senders_clock_and_are_forgotten() {
+        for (sent_apart, is_unstable) in [(BEAT_NANOS, false), (4 * BEAT_NANOS, true)] {
+            let mut contact = Contact::default();
+            (1..=5).for_each(|beat| contact.note_vitals(beat * LEASE_NANOS, beat * sent_apart, AgentVitals::default()));
+            assert_eq!(contact.is_unstable(5 * LEASE_NANOS), is_unstable);
+            assert!(!contact.is_unstable(5 * LEASE_NANOS + STABLE_NANOS));
+        }
+    }
+}
