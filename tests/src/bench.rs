@@ -29,6 +29,7 @@ pub mod machines;
 mod populate;
 pub mod profile;
 pub mod ratios;
+pub mod silent;
 pub mod store;
 pub mod table;
 pub mod tenant;
@@ -63,7 +64,7 @@ pub struct Settings {
     /// Operations to measure
     #[arg(long, value_delimiter = ',', value_enum, default_values_t = [Operation::Write, Operation::Read, Operation::Stale])]
     pub operations: Vec<Operation>,
-    /// Number of times that the leader is killed beside etcd's; 0 skips this. The large cloud has three kills of its own
+    /// Number of times that the leader is killed, and silenced, beside etcd's; 0 skips this. The large cloud has three kills of its own
     #[arg(long, default_value_t = 20)]
     pub kills: usize,
     /// Number of machines to create on a real host, each compared with one created by plain libvirt; 0 skips this
@@ -109,6 +110,8 @@ pub struct Results {
     pub hot: Vec<profile::Hot>,
     pub steady: Steady,
     pub failover: Vec<failover::Gaps>,
+    /// Failovers when the leader falls silent, and commands beside a controller that does not work.
+    pub silent: Vec<failover::Gaps>,
     pub handovers: Option<failover::Handovers>,
     pub growth: Option<growth::Growth>,
     pub creation: Option<machines::Creation>,
@@ -169,8 +172,8 @@ async fn measure(settings: &Settings, root: &std::path::Path) -> anyhow::Result<
     let mut peers: Vec<(&'static str, Etcd)> = Vec::new();
     match Etcd::obstacle() {
         None => {
-            peers.push((ETCD, Etcd::start(&root.join("e"), false).await?));
-            peers.push((ETCD_TLS, Etcd::start(&root.join("s"), true).await?));
+            peers.push((ETCD, Etcd::start(&root.join("e"), false, &[]).await?));
+            peers.push((ETCD_TLS, Etcd::start(&root.join("s"), true, &[]).await?));
         }
         Some(why) => skipped.push(format!("etcd: {why}")),
     }
@@ -207,6 +210,10 @@ async fn measure(settings: &Settings, root: &std::path::Path) -> anyhow::Result<
         }
     }
     drop(peers);
+    let silent = match settings.kills {
+        0 => None,
+        times => kept("silent leaders", silent::measure(&root.join("q"), times, &mut skipped).await, &mut failed),
+    };
     let growth = match settings.grown {
         0 => None,
         _ => kept("the larger cloud", growth::measure(&root.join("g"), settings).await, &mut failed),
@@ -232,6 +239,7 @@ async fn measure(settings: &Settings, root: &std::path::Path) -> anyhow::Result<
         hot,
         steady,
         failover,
+        silent: silent.unwrap_or_default(),
         handovers,
         growth,
         creation,

@@ -25,6 +25,7 @@ fn the_benchmark_measures_trefoil_beside_etcd() {
     let cells = results["cells"].as_array().expect("cells");
     let measured = cells.iter().filter(|cell| cell["operations"].as_u64() > Some(0)).map(|cell| &cell["system"]);
     assert_eq!(measured.collect::<Vec<_>>(), [TREFOIL, ETCD, ETCD_TLS], "{said}");
+    assert!(results["silent"].as_array().map(Vec::len) >= Some(7), "{said}");
     assert_eq!(results["tenant"].as_array().map(Vec::len), Some(4), "{said}");
 }
 

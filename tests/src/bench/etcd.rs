@@ -45,7 +45,7 @@ impl Etcd {
     ///
     /// # Errors
     /// When it does not come up within half a minute.
-    pub async fn start(root: &Path, tls: bool) -> anyhow::Result<Self> {
+    pub async fn start(root: &Path, tls: bool, flags: &[&str]) -> anyhow::Result<Self> {
         std::fs::create_dir_all(root)?;
         let (ca_pem, secrets) = if tls { certificates(root)? } else { (None, Vec::new()) };
         let ports: Vec<(u16, u16)> =
@@ -69,6 +69,7 @@ impl Etcd {
             let mut arguments: Vec<String> =
                 arguments.into_iter().map(|(name, value)| format!("--{name}={value}")).collect();
             arguments.extend(secrets.clone());
+            arguments.extend(flags.iter().map(ToString::to_string));
             let process = launch(&arguments, &root.join(format!("m{number}.log")))?;
             members.push(Member { process, address: format!("127.0.0.1:{client}"), arguments });
         }
@@ -129,6 +130,10 @@ impl Etcd {
         let member = &mut self.members[member];
         member.process = launch(&member.arguments, &member.process.log.clone())?;
         Ok(())
+    }
+
+    pub fn process(&self, member: usize) -> &Process {
+        &self.members[member].process
     }
 
     pub fn cpu_time(&self) -> Duration {

@@ -219,7 +219,7 @@ pub async fn etcd(etcd: &mut Etcd, kills: usize) -> anyhow::Result<Gaps> {
 }
 
 /// Makes one write through each connection, so that none is opened during the measurement.
-async fn connect(stores: &[Store]) -> anyhow::Result<()> {
+pub(super) async fn connect(stores: &[Store]) -> anyhow::Result<()> {
     for store in stores {
         store.clone().write(0, "ready").await?;
     }
@@ -227,7 +227,7 @@ async fn connect(stores: &[Store]) -> anyhow::Result<()> {
 }
 
 /// Returns the milliseconds from `since` to the first acknowledged write through any connection.
-async fn first_acknowledgement(stores: &[Store], since: Instant) -> anyhow::Result<f64> {
+pub(super) async fn first_acknowledgement(stores: &[Store], since: Instant) -> anyhow::Result<f64> {
     let (heard, mut first) = tokio::sync::mpsc::unbounded_channel();
     let mut ticks = tokio::time::interval(EVERY);
     let mut attempts = tokio::task::JoinSet::new();

@@ -6,6 +6,7 @@ use super::{
     ETCD, ETCD_TLS, Results, TREFOIL,
     load::{Cell, Operation},
     profile::WRITERS,
+    silent,
 };
 
 #[derive(Debug, Serialize)]
@@ -31,6 +32,10 @@ pub fn of(results: &Results) -> Vec<Ratio> {
     }
     let gap = |system| results.failover.iter().find(|it| it.system == system).map(|it| it.quantile(0.5));
     add("leader killed, until the next write: etcd's median ÷ ours".into(), gap(ETCD), gap(TREFOIL));
+    let silence = |system| results.silent.iter().find(|it| it.system == system).map(|it| it.quantile(0.5));
+    for (ours, peer) in [(TREFOIL, ETCD), (TREFOIL, silent::ETCD_EQUAL), (silent::TREFOIL_SLOW, silent::ETCD_SLOW)] {
+        add(format!("leader silent, until the next write ÷ {peer}"), silence(ours), silence(peer));
+    }
     let memory = |system| results.memory.iter().find(|it| it.system == system).map(|it| it.resident_mib);
     add("a member's memory after the run ÷ etcd's".into(), memory(TREFOIL), memory(ETCD));
     if let Some(growth) = &results.growth {

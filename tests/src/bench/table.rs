@@ -62,6 +62,10 @@ fn print_failover(results: &Results) {
         println!("leader killed (kill -9), until the next acknowledged write, ms:");
         results.failover.iter().for_each(print_gaps);
     }
+    if !results.silent.is_empty() {
+        println!("leader silent (SIGSTOP), until the next acknowledged write; a command and its first controller; ms:");
+        results.silent.iter().for_each(print_gaps);
+    }
     if let Some(handovers) = &results.handovers {
         println!(
             "leader hands over, longest time between two acknowledged writes, ms ({} of {} attempts failed):",
@@ -73,7 +77,7 @@ fn print_failover(results: &Results) {
 
 fn print_gaps(gaps: &Gaps) {
     let [p50, p90, max] = [0.5, 0.9, 1.0].map(|part| gaps.quantile(part));
-    println!("  {:<8} n {:<3} p50 {p50:>6.0}   p90 {p90:>6.0}   max {max:>6.0}", gaps.system, gaps.millis.len());
+    println!("  {:<26} n {:<3} p50 {p50:>6.0}   p90 {p90:>6.0}   max {max:>6.0}", gaps.system, gaps.millis.len());
 }
 
 fn print_growth(results: &Results) {
