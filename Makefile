@@ -17,7 +17,7 @@ unoptimised = scripts/deps build && scripts/rocksdb && cargo build --locked --wo
 # The shell takes the value from the environment, so it may have any character.
 only = $(if $(ONLY),--only "$$ONLY")
 
-.PHONY: help deps program build install package picture demo accept check test test-long fuzz simulate scale sabotage bench recovery jepsen liveness jepsen-all jepsen-selftest upgrade qualify pieces fmt
+.PHONY: help deps program build install package picture demo accept check test test-long fuzz simulate scale sabotage bench recovery jepsen liveness jepsen-partial jepsen-all jepsen-selftest upgrade qualify pieces fmt
 
 help:
 	@echo 'make demo     a whole cloud on this machine, told step by step, verified and removed again (root; STORY=balancing|guests|storage|site-loss)'
@@ -39,6 +39,7 @@ help:
 	@echo 'make jepsen   clients and machines on a real cloud under faults of every family, ten minutes; a verdict'
 	@echo '              (TIME=seconds SEED=number NEMESIS=kill,host,mix WORKLOAD=register,machines CONTROLLERS=5; WORKLOAD=lb or volumes runs by itself)'
 	@echo 'make liveness  do writes go on in every state of the links that leaves a majority? (root; CONTROLLERS=5 SEED=number)'
+	@echo 'make jepsen-partial  a link, disk, process or clock half fails: is that contained and reported? (root; ONLY=clock/,/large/ SEED=number)'
 	@echo 'make jepsen-all  each family for itself, five controllers, mixes, every state of the links: hours'
 	@echo 'make jepsen-selftest  bugs put into a copy of the product: does the named checker find each? (ONLY=part of a name)'
 	@echo 'make upgrade  from each released program to this one, back, and forward again, under load and under real guests (root)'
@@ -147,6 +148,10 @@ jepsen:
 liveness:
 	@$(call optimised,trefoil trefoil-jepsen)
 	@$(CARGO_TARGET_DIR)/release/trefoil-jepsen liveness $(if $(SEED),--seed $(SEED)) $(if $(CONTROLLERS),--controllers $(CONTROLLERS))
+
+jepsen-partial:
+	@$(call unoptimised,trefoil trefoil-jepsen)
+	@$(CARGO_TARGET_DIR)/debug/trefoil-jepsen partial $(only) $(if $(SEED),--seed $(SEED))
 
 jepsen-all:
 	@scripts/qualify --here --only 'make jepsen NEMESIS|make jepsen WORKLOAD|make liveness' --seconds "$$TIME"

@@ -5,7 +5,7 @@
 //! Reading order: [`history`] (what is recorded), [`checker`] (from a history to a finding), [`effect`] (what the hosts
 //! really did), [`client`] (one attempt, one outcome), [`workload`] (what clients do), [`nemesis`] (the faults),
 //! [`run`] (all of it together), [`liveness`] (every state of the links), [`verdict`] (what a run means), [`report`]
-//! (how it is shown).
+//! (how it is shown), [`partial`] (servers that half fail).
 
 pub mod checker;
 pub mod client;
@@ -14,6 +14,7 @@ pub mod history;
 pub mod liveness;
 pub mod matrix;
 pub mod nemesis;
+pub mod partial;
 pub mod report;
 pub mod run;
 pub mod verdict;

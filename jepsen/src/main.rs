@@ -8,7 +8,10 @@ use std::{
 use anyhow::bail;
 use clap::{Parser, Subcommand, ValueEnum, builder::PossibleValuesParser};
 use jepsen::{liveness, matrix, nemesis::Family, run, verdict::Verdict, workload};
-use testkit::{cluster::switch::Switch, interrupt::asked_to_end};
+use testkit::{
+    cluster::{shim::Shim, switch::Switch},
+    interrupt::asked_to_end,
+};
 
 /// Tests real controllers under faults, and judges what their clients saw
 #[derive(Parser)]
@@ -27,6 +30,17 @@ struct Arguments {
 enum Command {
     /// Checks that writes continue when they must, in every link state of three controllers and in some of five
     Liveness(Liveness),
+    /// Checks that a server that half fails is contained and reported, for each cell of a table of faults
+    Partial(Partial),
+}
+
+#[derive(clap::Args)]
+struct Partial {
+    /// Run only the cells whose name, PART/MODE/TARGET, contains one of these
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<String>,
+    #[command(flatten)]
+    place: Place,
 }
 
 #[derive(clap::Args)]
@@ -97,6 +111,7 @@ async fn main() -> ExitCode {
     }
     let place = match &arguments.command {
         Some(Command::Liveness(liveness)) => &liveness.place,
+        Some(Command::Partial(partial)) => &partial.place,
         None => &arguments.run.place,
     };
     let (seed, folder) = (place.seed(), place.folder());
@@ -104,6 +119,7 @@ async fn main() -> ExitCode {
     let begun = async {
         match &arguments.command {
             Some(Command::Liveness(liveness)) => hold_links(liveness, seed, &folder).await,
+            Some(Command::Partial(partial)) => fail_partly(partial, seed, &folder).await,
             None => strike(&arguments.run, seed, &folder).await,
         }
     };
@@ -159,6 +175,14 @@ async fn hold_links(arguments: &Liveness, seed: u64, folder: &Path) -> anyhow::R
     let report = liveness::run(&plan).await?;
     report.print(folder);
     Ok(report.verdict)
+}
+
+async fn fail_partly(arguments: &Partial, seed: u64, folder: &Path) -> anyhow::Result<Verdict> {
+    anyhow::ensure!(arguments.place.controllers() == 3, "the table is for three servers");
+    if let Some(obstacle) = Switch::obstacle().or_else(Shim::obstacle) {
+        bail!("servers cannot be made here: {obstacle}");
+    }
+    jepsen::partial::run(&arguments.only, seed, folder).await
 }
 
 fn workload_names() -> PossibleValuesParser {

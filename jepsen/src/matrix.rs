@@ -23,5 +23,8 @@ pub fn runs(seconds: u64) -> Vec<String> {
         [3, 5].map(|size| format!("jepsen\tNEMESIS=operator\tCONTROLLERS={size}\tTIME={}\tSEED=random", 2 * seconds)),
     );
     runs.extend([3, 5].map(|controllers| format!("liveness\tCONTROLLERS={controllers}\tSEED=random")));
+    let mut parts: Vec<_> = crate::partial::table::cells().iter().map(|cell| cell.part).collect();
+    parts.dedup();
+    runs.extend(parts.iter().map(|part| format!("jepsen-partial\tONLY={part}/\tSEED=random")));
     runs
 }

@@ -33,6 +33,7 @@ pub mod process;
 mod program;
 pub mod relay;
 mod requests;
+pub mod servers;
 pub mod shim;
 mod slots;
 pub mod switch;
@@ -109,6 +110,8 @@ pub struct Cluster {
     offer: Option<(u64, u64)>,
     /// Copies of the disks of members that were removed.
     stolen: Option<theft::Stolen>,
+    /// The shim of every process, if each agent shares a server with a controller.
+    server_shim: Option<PathBuf>,
     _slots: slots::Slots,
 }
 
@@ -137,11 +140,15 @@ impl Cluster {
     /// # Errors
     /// As [`Self::start`].
     pub async fn start_with(share: Share, root: &Path, options: Options, named: bool) -> anyhow::Result<Self> {
+        Self::without_members(share, root, options, named).await?.with_members(options).await
+    }
+
+    async fn without_members(share: Share, root: &Path, options: Options, named: bool) -> anyhow::Result<Self> {
         let slots = tokio::task::spawn_blocking(move || slots::Slots::take(share)).await??;
         std::fs::create_dir_all(root)?;
         let switch = if options.isolated { Some(Switch::new(options.controllers + options.agents)?) } else { None };
         let names = switch.as_ref().filter(|_| named).map(|it| names::NameServer::start(it, root)).transpose()?;
-        let mut cluster = Self {
+        Ok(Self {
             binary: binary()?,
             other_binary: std::env::var_os("TREFOIL_OTHER_BIN").map(PathBuf::from),
             root: root.to_owned(),
@@ -156,19 +163,23 @@ impl Cluster {
             snapshot_every: options.snapshot_every,
             offer: options.offer,
             stolen: None,
+            server_shim: None,
             _slots: slots,
-        };
-        cluster.found()?;
-        while cluster.controllers.len() < options.controllers {
-            cluster.add_controller().await?;
+        })
+    }
+
+    async fn with_members(mut self, options: Options) -> anyhow::Result<Self> {
+        self.found()?;
+        while self.controllers.len() < options.controllers {
+            self.add_controller().await?;
         }
-        while cluster.agents.len() < options.agents {
-            cluster.add_agent().await?;
+        while self.agents.len() < options.agents {
+            self.add_agent().await?;
         }
-        cluster.settled(PATIENCE).await?;
+        self.settled(PATIENCE).await?;
         // A controller knows its leader before it votes. Until then, the quorum does not survive the loss of another.
-        cluster.all_vote(PATIENCE).await?;
-        Ok(cluster)
+        self.all_vote(PATIENCE).await?;
+        Ok(self)
     }
 
     pub fn size(&self) -> usize {

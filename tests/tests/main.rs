@@ -35,6 +35,7 @@ mod manual;
 mod moving;
 mod networks;
 mod offsite;
+mod partial_failures;
 mod people;
 mod probe;
 mod promises;

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use crate::nemesis::links::{Cuts, Shape, connected_majority};
 
-/// The product's longest election timeout. It belongs to the `noisy` timing, which is a controller's default.
-const ELECTION_MAX: Duration = Duration::from_secs(1);
+/// The longest election timeout of `lan`, which is a controller's default timing.
+const ELECTION_MAX: Duration = Duration::from_millis(300);
 /// Limits the time to the next write. A follower that has heard a leader waits up to two election timeouts before it asks for
-/// votes: one for that leader's lease, and one of its own. The first vote may be split, which doubles the time. One more second
-/// allows for the machine and the client.
-pub const BOUND: Duration = Duration::from_millis(2 * 2 * ELECTION_MAX.as_millis() as u64 + 1000);
+/// votes: one for that leader's lease, and one of its own. The first vote may be split, which doubles the time. One more second is a
+/// client's attempt at the old leader, and another allows for the machine.
+pub const BOUND: Duration = Duration::from_millis(2 * 2 * ELECTION_MAX.as_millis() as u64 + 2000);
 
 /// State of the links. Controller 0 is the leader; the others are numbered from 1.
 #[derive(Clone, Debug, PartialEq, Eq)]

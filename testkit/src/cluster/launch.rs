@@ -1,6 +1,7 @@
 //! Starts the processes: the one place of this crate that knows the command line.
 
 use std::{
+    os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -8,13 +9,13 @@ use std::{
 use anyhow::{Context, bail};
 use serde_json::Value;
 
-use super::{Access, Cluster, Member, free_port, process::Process};
+use super::{Access, Cluster, Member, free_port, process::Process, servers::AGENT_GROUP};
 
 /// Delays of simulated hosts, in per mille of a real host's delays. A guest then starts in a tenth of a second.
 const SIMULATED_DELAY: &str = "100";
 /// Ports of controllers and agents on hosts of their own.
 pub(super) const CONTROLLER_PORT: u16 = 7470;
-const AGENT_PORT: u16 = 7480;
+pub(super) const AGENT_PORT: u16 = 7480;
 
 /// The fields that tests need from the operator's file, which `trefoil controller init` writes.
 #[derive(serde::Deserialize)]
@@ -221,7 +222,7 @@ impl Cluster {
     pub async fn add_agent(&mut self) -> anyhow::Result<()> {
         let token = self.join_token("agent").await?;
         let number = self.agents.len();
-        let host = self.next_host()?;
+        let host = if self.server_shim.is_some() { number } else { self.next_host()? };
         let (ip, port) = match &self.switch {
             Some(switch) => (switch.ip(host).to_owned(), AGENT_PORT),
             None => ("127.0.0.1".to_owned(), free_port()?),
@@ -273,6 +274,7 @@ impl Cluster {
     }
 
     pub(super) fn run_controller(&mut self, number: usize) -> anyhow::Result<()> {
+        self.controllers[number].ensure_shim(self.server_shim.as_deref(), &self.root)?;
         let member = &self.controllers[number];
         let mut command = self.command(member.host);
         command.args(["controller", "run", "--data"]).arg(&member.data);
@@ -286,9 +288,13 @@ impl Cluster {
     }
 
     pub(super) fn run_agent(&mut self, number: usize) -> anyhow::Result<()> {
+        self.agents[number].ensure_shim(self.server_shim.as_deref(), &self.root)?;
         let member = &self.agents[number];
         let mut command = self.command(member.host);
         command.args(["agent", "run", "--data"]).arg(&member.data);
+        if let Some(shim) = &member.shim {
+            command.envs(shim.environment()).gid(AGENT_GROUP);
+        }
         let log = self.root.join(format!("{}.log", member.name));
         self.agents[number].process = Some(Process::start(command, &log)?);
         Ok(())
@@ -298,6 +304,9 @@ impl Cluster {
         let member = &self.agents[number];
         let mut command = self.command(member.host);
         command.args(["agent", "guard", "--data"]).arg(&member.data);
+        if member.shim.is_some() {
+            command.gid(AGENT_GROUP);
+        }
         Ok(Process::start(command, &self.root.join(format!("{}-guard.log", member.name)))?)
     }
 

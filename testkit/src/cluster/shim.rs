@@ -31,6 +31,8 @@ const SLOWED: u64 = 17;
 const FULL: u64 = 18;
 const REFUSED: u64 = 19;
 const READINGS: u64 = 20;
+const DISK_FAULT: u64 = 21;
+const BOOTING: u64 = 22;
 const PAGE_BYTES: u64 = 4096;
 
 /// Behaviour of the syncs of the Raft log.
@@ -40,6 +42,16 @@ pub enum Syncs {
     /// The next sync fails. All later ones report success and do nothing, as the kernel does with pages that it marked clean.
     FailOnce = 1,
     Slow = 3,
+}
+
+/// A fault of all files in the data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskFault {
+    /// Each sync takes 400 ms more.
+    SlowSyncs = 1,
+    HungSyncs,
+    HungWrites,
+    IoErrors,
 }
 
 /// Difference of one clock from the machine's.
@@ -125,6 +137,15 @@ impl Shim {
     /// When the page cannot be written.
     pub fn set_full(&self, full: bool) -> std::io::Result<()> {
         self.set(FULL, i64::from(full))
+    }
+
+    pub fn set_disk_fault(&self, fault: Option<DiskFault>) -> std::io::Result<()> {
+        self.set(DISK_FAULT, fault.map_or(0, |it| it as i64))
+    }
+
+    /// Sets whether the machine seems to have just booted, with a clock that NTP has not set.
+    pub fn set_booting(&self, booting: bool) -> std::io::Result<()> {
+        self.set(BOOTING, booting.into())
     }
 
     /// Steps the wall clock by `wall_nanos`, and changes the rate of the monotonic clocks by `monotonic_ppm` from now on.

@@ -327,7 +327,7 @@ pub(super) fn ip(namespace: &str, line: &str) -> anyhow::Result<()> {
 }
 
 /// Runs an nft script atomically.
-fn nft(namespace: &str, script: &str) -> anyhow::Result<()> {
+pub(super) fn nft(namespace: &str, script: &str) -> anyhow::Result<()> {
     run("ip", &["netns", "exec", namespace, "nft", script])
 }
 

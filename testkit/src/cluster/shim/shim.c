@@ -16,11 +16,14 @@
 #include <sys/mman.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
+#include <sys/sysinfo.h>
 #include <sys/time.h>
+#include <sys/timex.h>
 #include <time.h>
 #include <unistd.h>
 
 enum { PASS, FAIL_ONCE, PRETEND, SLOW };
+enum { NO_FAULT, SLOW_SYNCS, HUNG_SYNCS, HUNG_WRITES, IO_ERRORS };
 
 /* Offset in nanoseconds; how much faster it goes, in millionths, since BASE. */
 struct clock { int64_t offset, ppm, base; };
@@ -31,6 +34,7 @@ static struct page {
   int64_t sync_mode, sync_micros, failed, pretended, slowed;
   int64_t full, refused;
   int64_t readings;
+  int64_t disk_fault, booting;
 } *page;
 static int synced = -1;
 static const char *data;
@@ -80,7 +84,18 @@ static int really(int fd, long call) {
   return result;
 }
 
+/* Applies a fault of the whole disk to a write or a sync. Returns whether the call fails. */
+static int meets_fault(int fd, int is_sync) {
+  char path[4096];
+  if (!page || !page->disk_fault || !on_disk(fd, path, sizeof path)) return 0;
+  if (is_sync && page->disk_fault == SLOW_SYNCS) usleep(400000);
+  while (page->disk_fault == HUNG_WRITES || (is_sync && page->disk_fault == HUNG_SYNCS)) usleep(20000);
+  errno = EIO;
+  return page->disk_fault == IO_ERRORS;
+}
+
 static int sync_file(int fd, long call) {
+  if (meets_fault(fd, 1)) return -1;
   int64_t fail_once = FAIL_ONCE;
   if (!page || page->sync_mode == PASS || !is_log(fd)) return really(fd, call);
   if (__atomic_compare_exchange_n(&page->sync_mode, &fail_once, PRETEND, 0, __ATOMIC_SEQ_CST, __ATOMIC_SEQ_CST)) {
@@ -104,6 +119,7 @@ int fdatasync(int fd) { return sync_file(fd, SYS_fdatasync); }
 
 static int takes_nothing(int fd) {
   char path[4096];
+  if (meets_fault(fd, 0)) return 1;
   if (!page || !page->full || !on_disk(fd, path, sizeof path)) return 0;
   /* RocksDB's file LOG and the series are refused too, but hold nothing that was acknowledged. Nobody need stop for them. */
   if (strcmp(strrchr(path, '/'), "/LOG") && !strstr(path, "/series/")) count(&page->refused);
@@ -153,3 +169,11 @@ time_t time(time_t *out) {
   if (out) *out = now.tv_sec;
   return now.tv_sec;
 }
+
+int sysinfo(struct sysinfo *about) {
+  int result = syscall(SYS_sysinfo, about);
+  if (page && page->booting) about->uptime = 20;
+  return result;
+}
+
+int adjtimex(struct timex *state) { return page && page->booting ? TIME_ERROR : syscall(SYS_adjtimex, state); }

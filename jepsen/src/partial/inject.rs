@@ -1,0 +1,162 @@
+//! Begins a fault, keeps it up, and ends it. Also restarts daemons that have ended, as systemd does.
+
+use std::{
+    fs,
+    path::PathBuf,
+    process::Command,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, ensure};
+use testkit::cluster::{
+    Cluster,
+    servers::{Loss, SERVERS},
+    shim::{DiskFault, Shim},
+};
+
+use super::table::{Daemon, Failure, Fault};
+
+/// `RestartSec` of the units.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+const DAEMONS: [Daemon; 2] = [Daemon::Controller, Daemon::Agent];
+
+pub struct Servers {
+    pub cluster: Cluster,
+    ended_at: [[Option<Instant>; 2]; SERVERS],
+}
+
+impl Fault {
+    /// Returns whether the fault is on, this long after it began.
+    pub fn is_on(self, after: Duration) -> bool {
+        let (on_millis, period_millis) = match self {
+            Self::FlappingLink(_) => (2_000, 4_000),
+            Self::Process(_, Failure::Starved) => (1_800, 2_000),
+            Self::Process(_, Failure::Restarting) | Self::Hypervisor(Failure::Restarting) => (2_000, 3_000),
+            _ => (1, 1),
+        };
+        after.as_millis() % period_millis < on_millis
+    }
+}
+
+impl Servers {
+    pub fn new(cluster: Cluster) -> Self {
+        Self { cluster, ended_at: Default::default() }
+    }
+
+    pub fn supervise(&mut self) -> Result<()> {
+        for (server, daemon) in (0..SERVERS).flat_map(|server| DAEMONS.map(|daemon| (server, daemon))) {
+            let runs = self.runs(server, daemon);
+            let ended_at = &mut self.ended_at[server][daemon as usize];
+            if !runs && ended_at.get_or_insert_with(Instant::now).elapsed() >= RESTART_DELAY {
+                *ended_at = None;
+                match daemon {
+                    Daemon::Controller => self.cluster.restart(server)?,
+                    Daemon::Agent => self.cluster.restart_agent(server)?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Switches a fault on or off. If all servers are struck, the first is the leader's.
+    pub fn set(&mut self, fault: Fault, servers: &[usize], on: bool) -> Result<()> {
+        let cut = if on { servers } else { &[] };
+        for &server in servers {
+            match fault {
+                Fault::Link(traffic, loss) => return self.cluster.drop_packets(cut, traffic, loss),
+                Fault::FlappingLink(traffic) => return self.cluster.drop_packets(cut, traffic, Loss::All),
+                Fault::Disk(of, fault) => self.shim(server, of)?.set_disk_fault(on.then_some(fault))?,
+                Fault::FullDisk(of) => self.shim(server, of)?.set_full(on)?,
+                Fault::OlderCopy(of) if on => self.swap_data(server, of)?,
+                // A quorum that has gone back needs its newer directories. Everything else goes on from the older copy.
+                Fault::OlderCopy(Daemon::Controller) if servers.len() == SERVERS => {
+                    self.swap_data(server, Daemon::Controller)?
+                }
+                Fault::SlowFailover => {
+                    self.shim(server, Daemon::Controller)?.set_disk_fault(on.then_some(DiskFault::SlowSyncs))?
+                }
+                Fault::Process(daemon, Failure::Stopped | Failure::Starved) => self.pause(server, daemon, on)?,
+                Fault::Process(daemon, _) if on => self.kill(server, daemon)?,
+                Fault::Process(..) | Fault::OlderCopy(_) => {}
+                Fault::Hypervisor(failure) => {
+                    let word = match failure {
+                        Failure::Stopped => "hung",
+                        Failure::Starved => "slow",
+                        Failure::Restarting => "down",
+                        Failure::StartsFail => "broken",
+                    };
+                    fs::write(self.data(server, Daemon::Agent).join("sim-fault"), if on { word } else { "" })?;
+                }
+                Fault::Clock { hours, at_boot } => {
+                    for daemon in DAEMONS {
+                        if on && at_boot {
+                            self.kill(server, daemon)?;
+                        }
+                        self.shim(server, daemon)?.begin_skew(if on { hours * 3_600_000_000_000 } else { 0 }, 0)?;
+                        self.shim(server, daemon)?.set_booting(on && at_boot)?;
+                    }
+                }
+            }
+        }
+        if fault == Fault::SlowFailover { self.pause(servers[0], Daemon::Controller, on) } else { Ok(()) }
+    }
+
+    /// Copies a data directory as a file system's snapshot would.
+    pub fn copy_data(&mut self, server: usize, of: Daemon) -> Result<()> {
+        let data = self.data(server, of);
+        self.pause(server, of, true)?;
+        let copied = Command::new("cp").arg("-a").arg(&data).arg(data.with_extension("copy")).status()?;
+        ensure!(copied.success(), "{} was not copied", data.display());
+        self.pause(server, of, false)
+    }
+
+    pub fn kill(&mut self, server: usize, daemon: Daemon) -> Result<()> {
+        match daemon {
+            _ if !self.runs(server, daemon) => Ok(()),
+            Daemon::Controller => self.cluster.kill(server).map(drop),
+            Daemon::Agent => self.cluster.kill_agent(server).map(drop),
+        }
+    }
+
+    fn swap_data(&mut self, server: usize, of: Daemon) -> Result<()> {
+        let data = self.data(server, of);
+        let (copy, aside) = (data.with_extension("copy"), data.with_extension("aside"));
+        self.pause(server, of, true)?;
+        [(&data, &aside), (&copy, &data), (&aside, &copy)]
+            .into_iter()
+            .try_for_each(|(from, to)| fs::rename(from, to))?;
+        if of == Daemon::Controller {
+            // As the manual says. The file exists only after an outage.
+            drop(fs::copy(copy.join("outage-alerts.json"), data.join("outage-alerts.json")));
+            return self.kill(server, of);
+        }
+        self.cluster.kill_guard(server)?;
+        self.cluster.cut_power(server)?;
+        self.cluster.run_guard(server)
+    }
+
+    fn pause(&self, server: usize, daemon: Daemon, on: bool) -> Result<()> {
+        match (daemon, on) {
+            (Daemon::Controller, true) => self.cluster.pause(server).map(drop),
+            (Daemon::Controller, false) => self.cluster.resume(server),
+            (Daemon::Agent, true) => self.cluster.pause_agent(server).map(drop),
+            (Daemon::Agent, false) => self.cluster.resume_agent(server),
+        }
+    }
+
+    fn runs(&mut self, server: usize, daemon: Daemon) -> bool {
+        match daemon {
+            Daemon::Controller => self.cluster.ended(server).is_none() && self.cluster.should_run(server),
+            Daemon::Agent => self.cluster.agent_runs(server),
+        }
+    }
+
+    fn data(&self, server: usize, of: Daemon) -> PathBuf {
+        if of == Daemon::Agent { self.cluster.agent_data(server) } else { self.cluster.data(server) }.into()
+    }
+
+    fn shim(&self, server: usize, of: Daemon) -> Result<&Shim> {
+        if of == Daemon::Agent { self.cluster.agent_shim(server) } else { self.cluster.shim(server) }
+            .context("it has no shim")
+    }
+}

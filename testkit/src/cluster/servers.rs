@@ -1,0 +1,138 @@
+//! Three servers as `trefoil setup` makes them: each has a controller, an agent and its guard behind one link. A fourth machine is
+//! the client's.
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+
+use super::{
+    Cluster, Member, Options, Share,
+    launch::{AGENT_PORT, CONTROLLER_PORT},
+    shim::Shim,
+    switch::{Switch, nft},
+};
+
+pub const SERVERS: usize = 3;
+/// The number of the client's machine.
+pub const CLIENT: usize = SERVERS;
+/// Agents and guards run in this group, by which nftables tells their connections from the controller's.
+pub(super) const AGENT_GROUP: u32 = 64_777;
+
+/// A part of a server's packets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Traffic {
+    All,
+    ControllerToControllers,
+    /// With the server's own agent.
+    ControllerToHosts,
+    HostToHosts,
+    ControllerToClient,
+}
+
+/// Which of those packets are lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    All,
+    Outgoing,
+    Udp,
+    Tcp,
+    /// Those above an MTU of 1,400 bytes.
+    Large,
+}
+
+impl Cluster {
+    /// Starts the servers, each process with a [`Shim`].
+    pub async fn start_servers(root: &Path) -> Result<Self> {
+        let options =
+            Options { controllers: SERVERS, agents: SERVERS, offer: None, isolated: true, snapshot_every: None };
+        // The one further machine is the client's.
+        let mut cluster = Self::without_members(Share::One, root, Options { agents: 1, ..options }, false).await?;
+        cluster.server_shim = Some(Shim::compile(root)?);
+        // A connection that an agent has opened has the mark 1 at both ends. DSCP carries it across.
+        cluster.on_all_machines(&format!(
+            "table ip partial {{
+                chain out {{
+                    type filter hook output priority 0
+                    ct direction original meta skgid {AGENT_GROUP} ct mark set 1
+                    ct mark 1 ip dscp set 1
+                }}
+                chain marks {{ type filter hook input priority -1; ip dscp 1 ct mark set 1; }}
+                chain losses {{ type filter hook input priority 0; }}
+            }}"
+        ))?;
+        let mut cluster = cluster.with_members(options).await?;
+        (0..SERVERS).try_for_each(|server| cluster.run_guard(server))?;
+        Ok(cluster)
+    }
+
+    /// Drops packets of these servers where they arrive, in place of those that were dropped before.
+    pub fn drop_packets(&self, servers: &[usize], traffic: Traffic, loss: Loss) -> Result<()> {
+        let (switch, mut script) = (self.wired()?, "flush chain ip partial losses\n".to_owned());
+        let client = switch.ip(CLIENT);
+        let (filter, directions) = match loss {
+            Loss::All => ("", 2),
+            Loss::Outgoing => ("", 1),
+            Loss::Udp => ("meta l4proto udp", 2),
+            Loss::Tcp => ("meta l4proto tcp", 2),
+            Loss::Large => ("meta length > 1400", 2),
+        };
+        for (own, other) in [('s', 'd'), ('d', 's')].into_iter().take(directions) {
+            let both_ends = |rule: String, port| {
+                [own, other].map(|end| format!("iifname eth0 {rule} th {end}port {port}")).to_vec()
+            };
+            let kinds = match traffic {
+                Traffic::All => vec!["iifname eth0".into()],
+                Traffic::ControllerToControllers => {
+                    both_ends(format!("ct mark 0 ip {other}addr != {client}"), CONTROLLER_PORT)
+                }
+                Traffic::ControllerToHosts => vec![
+                    format!("ct mark 1 th {own}port {CONTROLLER_PORT}"),
+                    format!("ct mark 0 th {other}port {AGENT_PORT}"),
+                ],
+                Traffic::HostToHosts => both_ends("ct mark 1".into(), AGENT_PORT),
+                Traffic::ControllerToClient => vec![format!("ip {other}addr {client}")],
+            };
+            for address in servers.iter().map(|server| switch.ip(*server)) {
+                script.extend(
+                    kinds.iter().map(|kind| {
+                        format!("add rule ip partial losses ip {own}addr {address} {filter} {kind} drop\n")
+                    }),
+                );
+            }
+        }
+        self.on_all_machines(&script)
+    }
+
+    /// Returns the network namespace of a server, or of [`CLIENT`].
+    pub fn namespace_of_machine(&self, machine: usize) -> Result<String> {
+        Ok(self.wired()?.namespace(machine))
+    }
+
+    pub fn agent_shim(&self, agent: usize) -> Option<&Shim> {
+        self.agents[agent].shim.as_ref()
+    }
+
+    /// Returns whether an agent's process runs. One that has ended by itself can then be started again.
+    pub fn agent_runs(&mut self, agent: usize) -> bool {
+        let process = &mut self.agents[agent].process;
+        process.take_if(|it| !it.is_running());
+        process.is_some()
+    }
+
+    fn on_all_machines(&self, script: &str) -> Result<()> {
+        (0..=CLIENT).try_for_each(|machine| nft(&self.namespace_of_machine(machine)?, script))
+    }
+
+    fn wired(&self) -> Result<&Switch> {
+        self.switch.as_ref().context("the cluster is not on servers")
+    }
+}
+
+impl Member {
+    pub(super) fn ensure_shim(&mut self, library: Option<&Path>, root: &Path) -> Result<()> {
+        if let Some(library) = library.filter(|_| self.shim.is_none()) {
+            self.shim = Some(Shim::new(library, root, &self.name, &self.data)?);
+        }
+        Ok(())
+    }
+}

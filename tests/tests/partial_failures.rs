@@ -1,0 +1,104 @@
+//! Tests the quorum and its clients beside controllers that half work. `make jepsen-partial` has the whole table of faults.
+
+use std::{
+    fs,
+    process::{Command, Stdio},
+    time::Duration,
+};
+
+use jepsen::verdict::Verdict;
+use testkit::{
+    cluster::{
+        free_port,
+        shim::{DiskFault, Shim},
+        switch::Switch,
+    },
+    skip::skipped,
+    test_cloud::{TestCloud, until},
+};
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long PART=quorum"]
+async fn a_deaf_leader_a_wrong_mtu_and_a_host_that_went_back_are_contained_and_reported() {
+    if let Some(obstacle) = Switch::obstacle().or_else(Shim::obstacle) {
+        return skipped("partial failures", &obstacle);
+    }
+    let folder = std::env::temp_dir().join(format!("tfj-{}-p", std::process::id()));
+    let cells = ["agent-link/cut/leader", "quorum-link/large/leader", "host-disk/older-copy/other"].map(String::from);
+    assert_eq!(jepsen::partial::run(&cells, 1, &folder).await.unwrap(), Verdict::Pass);
+    fs::remove_dir_all(folder).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_controller_is_left_by_clients_and_gets_no_leadership() {
+    let mut cloud = TestCloud::start(0).await;
+    cloud.cluster.pause(0).unwrap();
+    cloud.cluster.settled_among(&[1, 2], Duration::from_secs(60)).await.unwrap();
+    // Its attempt at the first controller alone would outlast the deadline.
+    cloud.client = cloud.client.clone().patient().with_deadline(Duration::from_secs(4));
+    cloud.set_parameter("key", "value").await.unwrap();
+    cloud.refuses("quorum transfer controller-1", "does not answer, so it cannot lead");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long PART=quorum"]
+async fn two_controllers_that_start_on_slow_disks_elect_a_leader_and_say_why_they_are_slow() {
+    if let Some(obstacle) = Shim::obstacle() {
+        return skipped("a start on slow disks", &obstacle);
+    }
+    let mut cloud = TestCloud::start(0).await;
+    cloud.cluster.preload().await.unwrap();
+    (0..3).for_each(|it| assert!(cloud.cluster.kill(it).unwrap()));
+    for controller in 0..2 {
+        cloud.cluster.shim(controller).unwrap().set_disk_fault(Some(DiskFault::SlowSyncs)).unwrap();
+        cloud.cluster.restart(controller).unwrap();
+    }
+    until("a write succeeds", async || cloud.set_parameter("key", "value").await.map_err(|it| it.to_string())).await;
+    assert!(cloud.typed("alert list").to_string().contains("has a slow disk"));
+    for id in [1, 2, 1] {
+        cloud.typed(&format!("quorum transfer controller-{id}"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_controllers_move_to_new_addresses_by_their_files() {
+    let mut cloud = TestCloud::start(0).await;
+    cloud.set_parameter("key", "value").await.unwrap();
+    let new = [(); 3].map(|()| format!("127.0.0.1:{}", free_port().unwrap()));
+    let lines: String = (1..).zip(&new).map(|(id, address)| format!("controller-{id} = ' {address}'\r\n")).collect();
+    (0..3).for_each(|it| assert!(cloud.cluster.kill(it).unwrap()));
+    for (controller, address) in new.iter().enumerate() {
+        let file = cloud.cluster.data(controller).join("controller.toml");
+        let moved = fs::read_to_string(&file).unwrap().replace(cloud.cluster.address(controller), address);
+        fs::write(&file, format!("{moved}[addresses]\nrack1 = '{address}'")).unwrap();
+        cloud.refuses(
+            &format!("controller run --data {}", cloud.cluster.data(controller).display()),
+            "[addresses] has rack1",
+        );
+        fs::write(&file, format!("{moved}[addresses]\n{lines}")).unwrap();
+        cloud.cluster.restart(controller).unwrap();
+    }
+    assert_eq!(cloud.typed(&format!("parameter get key --endpoint {}", new[0]))["value"], "value");
+    until("nothing needs attention", async || {
+        let said = cloud.typed(&format!("alert list --endpoint {}", new[1])).to_string();
+        if said.contains("remedy") { Err(said) } else { Ok(()) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long PART=quorum"]
+async fn sixty_http_calls_set_one_quota_at_once_through_all_controllers() {
+    let cloud = TestCloud::alone(0).await;
+    let token = format!("Authorization: Bearer {}", cloud.cluster.access().token);
+    let call = |number: usize| {
+        let mut curl = Command::new("curl");
+        curl.args(["--silent", "--fail-with-body", "--noproxy", "*", "-X", "PUT", "-H", &token, "--unix-socket"]);
+        curl.arg(cloud.cluster.data(number % 3).join("http.sock")).arg("http://trefoil/v1/tenants/acme/quota");
+        curl.args(["-d", &format!(r#"{{"quota": {{"vms": {number}}}}}"#)]).stdout(Stdio::piped()).spawn().unwrap()
+    };
+    for curl in (1..=60).map(call).collect::<Vec<_>>() {
+        let output = curl.wait_with_output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+    }
+}
