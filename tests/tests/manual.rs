@@ -151,36 +151,44 @@ fn scrape() -> String {
 
 #[test]
 fn the_reference_has_every_command() {
-    let (root, mut page) = (trefoil::command(), String::from("## Options of every command\n\n"));
-    page += &arguments(&root);
-    describe_below(&root, "trefoil", &mut page);
+    let root = trefoil::command();
+    let index = group_links(&root, |noun| format!("commands/{noun}.md"));
+    let page = format!("{index}## Options of every command\n\n{}", arguments(&root));
     is_generated("reference/commands.md", "Commands", &page);
+    let mut stale = pages(&docs().join("reference/commands"));
+    for noun in root.get_subcommands().filter(|it| !it.is_hide_set()) {
+        let (name, mut page) = (format!("trefoil {}", noun.get_name()), String::new());
+        describe(noun, &name, &mut page);
+        let file = format!("reference/commands/{}.md", noun.get_name());
+        is_generated(&file, &name, &page);
+        stale.retain(|it| !it.ends_with(&file));
+    }
+    assert!(stale.is_empty(), "no command has these pages: {stale:?}");
 }
 
-fn describe(command: &Command, parent: &str, page: &mut String) {
-    if command.is_hide_set() {
-        return;
-    }
-    let name = format!("{parent} {}", command.get_name());
+fn describe(command: &Command, name: &str, page: &mut String) {
     let about = command.get_long_about().or(command.get_about()).map(ToString::to_string).unwrap_or_default();
-    let level = "#".repeat(name.split(' ').count());
-    write!(page, "{level} {name}\n\n{about}\n\n{}", arguments(command)).unwrap();
+    write!(page, "{about}\n\n{}", arguments(command)).unwrap();
     if let Some(example) = command.get_after_long_help().or(command.get_after_help()) {
         write!(page, "```text\n{example}\n```\n\n").unwrap();
     }
-    describe_below(command, &name, page);
+    *page += &group_links(command, |verb| format!("#{}-{verb}", name.replace(' ', "-")));
+    let order = || api::groups::below(command.get_name()).iter().flat_map(|it| it.commands.split(' '));
+    let mut verbs: Vec<_> = command.get_subcommands().filter(|it| !it.is_hide_set()).collect();
+    verbs.sort_by_key(|verb| order().position(|it| it == verb.get_name()));
+    for verb in verbs {
+        let name = format!("{name} {}", verb.get_name());
+        write!(page, "{} {name}\n\n", "#".repeat(name.matches(' ').count())).unwrap();
+        describe(verb, &name, page);
+    }
 }
 
-fn describe_below(command: &Command, name: &str, page: &mut String) {
-    let groups = api::groups::below(command.get_name());
-    for group in groups {
-        let links: Vec<_> =
-            group.commands.split(' ').map(|it| format!("[{it}](#{}-{it})", name.replace(' ', "-"))).collect();
-        write!(page, "**{}:** {}\n\n", group.heading, links.join(", ")).unwrap();
-    }
-    let mut all: Vec<_> = command.get_subcommands().collect();
-    all.sort_by_key(|one| groups.iter().flat_map(|it| it.commands.split(' ')).position(|it| it == one.get_name()));
-    all.into_iter().for_each(|it| describe(it, name, page));
+fn group_links(command: &Command, target: impl Fn(&str) -> String) -> String {
+    let line = |group: &api::groups::Group| {
+        let links: Vec<_> = group.commands.split(' ').map(|it| format!("[{it}]({})", target(it))).collect();
+        format!("**{}:** {}\n\n", group.heading, links.join(", "))
+    };
+    api::groups::below(command.get_name()).iter().map(line).collect()
 }
 
 fn arguments(command: &Command) -> String {
@@ -211,28 +219,46 @@ fn cell(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ").replace('|', "\\|")
 }
 
-/// These tables say more than the help, so they are held to the parser and not generated.
+/// Covers the commands in code blocks and in backquotes, also those that no test runs.
 #[test]
-fn the_tables_of_commands_have_only_commands_and_flags_that_exist() {
-    let (mut root, mut wrong, mut rows) = (trefoil::command(), Vec::new(), 0);
+fn the_guides_name_only_commands_and_flags_that_exist() {
+    let (mut root, mut wrong, mut count) = (trefoil::command(), Vec::new(), 0);
     root.build();
-    let all_flags = fs::read_to_string(docs().join("reference/commands.md")).unwrap();
-    for page in ["using", "operating"].iter().flat_map(|folder| pages(&docs().join(folder))) {
-        let text = fs::read_to_string(&page).unwrap();
-        for (row, example) in text.lines().filter_map(|line| line.strip_suffix("` |")?.rsplit_once(" | `trefoil ")) {
-            let words = example.split('`').next().unwrap().split(' ').take_while(|word| *word != "--");
-            let command = words.clone().fold(&root, |at, word| at.find_subcommand(word).unwrap_or(at));
-            let has = |flag: &str| command.get_arguments().any(|it| it.get_long() == flag.split('=').next());
-            let mut named = row.split("`--").skip(1).filter_map(|rest| rest.split(['`', ' ', '=']).next());
-            let is_right = words.filter_map(|word| word.strip_prefix("--")).all(has)
-                && named.all(|flag| all_flags.contains(&format!("`--{flag}")));
-            wrong.extend(
-                (!is_right || command.is_subcommand_required_set()).then(|| format!("{}: {example}", page.display())),
-            );
-            rows += 1;
+    let guides = ["using", "operating", "concepts"].into_iter().flat_map(|folder| pages(&docs().join(folder)));
+    for page in guides.chain(["tutorial.md", "upgrading.md", "../README.md"].map(|name| docs().join(name))) {
+        for line in fs::read_to_string(&page).unwrap().lines() {
+            let in_block = line.trim_start().trim_start_matches("$ ").strip_prefix("trefoil ");
+            let quoted = line.split("`trefoil ").skip(1).filter_map(|rest| rest.split('`').next());
+            for example in quoted.chain(in_block) {
+                count += 1;
+                wrong.extend(
+                    unknown_word(&root, example).map(|word| format!("{}: {word} in {example}", page.display())),
+                );
+            }
         }
     }
-    assert!(wrong.is_empty() && rows > 150, "of {rows}: {wrong:#?}");
+    assert!(wrong.is_empty() && count > 200, "of {count}: {wrong:#?}");
+    assert_eq!(unknown_word(&root, "vm stop web --forced"), Some("--forced"));
+    assert_eq!(unknown_word(&root, "vm halt web"), Some("halt"));
+}
+
+/// Returns the first subcommand or flag of a command line that the parser lacks.
+fn unknown_word<'a>(root: &Command, line: &'a str) -> Option<&'a str> {
+    let (mut command, mut after_flag) = (root, false);
+    for word in line.split(' ').take_while(|word| !["--", "|", "#", "&&", "||"].contains(word)) {
+        if let Some(flag) = word.strip_prefix("--") {
+            let flag = flag.split(['=', ';', ')']).next();
+            if !command.get_arguments().any(|it| it.get_long() == flag) {
+                return Some(word);
+            }
+        } else if let Some(verb) = command.find_subcommand(word) {
+            command = verb;
+        } else if command.is_subcommand_required_set() && !after_flag && word.starts_with(char::is_lowercase) {
+            return Some(word);
+        }
+        after_flag = word.starts_with('-');
+    }
+    None
 }
 
 #[test]
@@ -280,7 +306,7 @@ fn has_heading(page: &Path, anchor: &str) -> bool {
 
 #[test]
 fn every_link_leads_to_a_file_and_its_heading() {
-    let beside = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "jepsen/README.md"];
+    let beside = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "jepsen/README.md"];
     let mut broken = Vec::new();
     for page in pages(&docs()).into_iter().chain(beside.map(|name| docs().join("..").join(name))) {
         for link in links(&page) {
@@ -296,9 +322,12 @@ fn every_link_leads_to_a_file_and_its_heading() {
 
 #[test]
 fn every_page_is_short_and_in_the_table_of_contents() {
-    let listed: Vec<_> = links(&docs().join("README.md")).iter().map(|link| docs().join(link)).collect();
+    let file = |link: &String| docs().join(link.split('#').next().unwrap());
+    let listed: Vec<_> = links(&docs().join("README.md")).iter().map(file).collect();
+    // These folders have generated indexes.
+    let has_own_index = |page: &Path| ["adr", "reference/commands"].iter().any(|it| page.starts_with(docs().join(it)));
     for page in pages(&docs()) {
-        let is_listed = listed.contains(&page) || page.ends_with("README.md") || page.starts_with(docs().join("adr"));
+        let is_listed = listed.contains(&page) || page.ends_with("README.md") || has_own_index(&page);
         assert!(is_listed, "docs/README.md does not lead to {}", page.display());
         let is_short = page.metadata().unwrap().len() <= MOST_PAGE_BYTES;
         assert!(
