@@ -114,6 +114,8 @@ impl Command {
                 W::Create { outside: Outside::Bridge(_), .. } => Right::Operator,
                 W::Create { .. } | W::Delete { .. } => Right::Member,
                 W::CreateRouted { .. } | W::CreateDefault { .. } | W::DeleteEmpty { .. } => Right::Member,
+                W::Set { pool: None, router: None, .. } => Right::Member,
+                W::Set { .. } => Right::Operator,
             },
             Self::FloatingIp(command) => match command {
                 F::Create { .. } | F::Set { .. } | F::Delete { .. } => Right::Member,

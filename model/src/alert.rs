@@ -42,7 +42,7 @@ pub(crate) const CRITICAL_AT_LEVEL_3: &[&str] = CRITICAL.split_at(15).0;
 pub(crate) const KINDS_AT_LEVEL_3: &[&str] = KINDS.split_at(61).0;
 
 /// Every kind of alert.
-pub const KINDS: [&str; 75] = [
+pub const KINDS: [&str; 76] = [
     "no-quorum",
     "controller-unreachable",
     "states-differ",
@@ -115,6 +115,7 @@ pub const KINDS: [&str; 75] = [
     "storage-pool-error",
     "storage-pool-not-redundant",
     "node-moves-fail",
+    "network-mismatch",
     "node-disk-filling",
     "controller-disk-filling",
     "certificate-expiring",

@@ -194,6 +194,7 @@ impl State {
             C::CreateRouted { tenant, name, range } => self.create_routed_network(m, *tenant, name, *range),
             C::CreateDefault { tenant } => self.create_default_network(m, *tenant),
             C::DeleteEmpty { network } => self.delete_empty_network(m, *network),
+            C::Set { network, mtu, pool, router } => self.set_network(m, *network, *mtu, *pool, *router),
         }
     }
 

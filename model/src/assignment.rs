@@ -229,7 +229,7 @@ pub struct DesiredNetwork {
 impl DesiredNetwork {
     /// Returns the host's own address in the network: DHCP answers from it.
     pub fn host_address(&self) -> Ipv4Addr {
-        self.outside.bridge().map_or_else(|| self.range.gateway(), |bridge| bridge.pool.0)
+        self.outside.bridge().map_or_else(|| self.range.gateway(), crate::HostBridge::host_address)
     }
 }
 

@@ -135,6 +135,7 @@ impl Command {
                 | UserCommand::SignOn { details: Some(_), .. },
             ) => level::ACCOUNTS,
             Self::Cloud(CloudCommand::SetLbDomain { .. }) => level::KUBERNETES,
+            Self::Network(NetworkCommand::Set { .. }) => level::TRAFFIC,
             Self::Volume(VolumeCommand::Rename { .. } | VolumeCommand::Move { .. })
             | Self::Cloud(CloudCommand::Note { operation: Operation::FetchCephKeys { .. } })
             | Self::Upkeep(crate::UpkeepCommand::NoteCeph { report: Some(_), .. }) => level::CEPH_DISKS,

@@ -145,7 +145,7 @@ fn addresses_are_unique(state: &State) -> Result<(), String> {
             return Err(format!("{vm} has {} and {} which another has too", nic.mac, nic.ip));
         }
         let (first, last) = network.addresses();
-        if !(first..=last).contains(&nic.ip) {
+        if !(first..=last).contains(&nic.ip) || network.reserved_address() == Some(nic.ip) {
             return Err(format!("{vm} has {} outside of {}", nic.ip, network.range));
         }
     }

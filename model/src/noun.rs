@@ -385,22 +385,33 @@ pub struct Network {
     pub vni: u32,
     pub created_at: Timestamp,
     pub outside: Outside,
-    /// The MTU, in bytes, that every host supported when the network was created. With 0, each host uses its own.
+    /// The MTU, in bytes: at first the lowest of all hosts. With 0, each host uses its own.
     pub mtu: u32,
     pub range6: Option<Range6>,
     pub routed: Option<Routed>,
 }
 
 impl Network {
-    /// Returns the first and the last address that a VM may get. The address before the first is the host's own.
+    /// Returns the first and the last address that a VM may get.
     pub fn addresses(&self) -> (Ipv4Addr, Ipv4Addr) {
         let after = |ip: Ipv4Addr| Ipv4Addr::from(u32::from(ip).saturating_add(1));
         match &self.outside {
+            Outside::Bridge(bridge) if bridge.kept_host_address.is_some() => bridge.pool,
             Outside::Bridge(bridge) => (after(bridge.pool.0), bridge.pool.1),
             Outside::Isolated | Outside::Nat => {
                 (after(self.range.gateway()), Ipv4Addr::from(u32::from(self.range.broadcast()) - 1))
             }
         }
+    }
+
+    /// Returns the address within [`Network::addresses`] that no VM may get.
+    pub fn reserved_address(&self) -> Option<Ipv4Addr> {
+        self.outside.bridge()?.kept_host_address
+    }
+
+    pub fn address_count(&self) -> u32 {
+        let (first, last) = self.addresses();
+        (u32::from(last) + 1).saturating_sub(u32::from(first) + u32::from(self.reserved_address().is_some()))
     }
 }
 
@@ -436,12 +447,21 @@ pub struct HostBridge {
     pub device: String,
     /// Address of the network's router; VMs get no default route without one.
     pub router: Option<Ipv4Addr>,
-    /// First and last address for VMs. The first is not given to a VM: each host answers its own VMs' DHCP requests from it.
+    /// First and last address for VMs. [`HostBridge::host_address`] is one of them, and is not given to a VM.
     pub pool: (Ipv4Addr, Ipv4Addr),
     pub attachment: Attachment,
     /// True if a DHCP server on the provider network assigns the addresses. The addresses of `pool` then only identify the cards,
     /// and no guest uses them.
     pub external_dhcp: bool,
+    /// The hosts' address, if the pool has grown downwards. Running guests know it, so it stays.
+    pub kept_host_address: Option<Ipv4Addr>,
+}
+
+impl HostBridge {
+    /// Returns the address from which each host answers its own VMs' DHCP, DNS and metadata requests.
+    pub fn host_address(&self) -> Ipv4Addr {
+        self.kept_host_address.unwrap_or(self.pool.0)
+    }
 }
 
 /// The reply that a retry of a request gets.

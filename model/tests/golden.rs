@@ -53,7 +53,7 @@ fn entries_are_encoded_as_ever() {
     }
 }
 
-const COMMANDS: usize = 254;
+const COMMANDS: usize = 255;
 const TABLES: u8 = 50;
 /// The tables of feature level 1.
 const FIRST_TABLES: u8 = 28;
@@ -98,6 +98,7 @@ fn rights_are_as_ever() {
                     pool,
                     attachment,
                     external_dhcp: false,
+                    kept_host_address: None,
                 });
                 rights.insert(may("network.create on a bridge", &command));
             }

@@ -29,7 +29,7 @@ pub(super) async fn networks(visit: &Visit<'_>) -> Result<Page, ApiError> {
             td { @if let Some(bridge) = &row.bridge { @if bridge.physical { "interface " } @else { "bridge " } (bridge.device) @if let Some(vlan) = bridge.vlan { ", VLAN " (vlan) } } @else if row.routed { a href=(visit.link("/subnets")) { "by subnet" } } @else if row.isolated { "none" } @else { "NAT" } }
             td { (share("Addresses", row.addresses_used.into(), row.addresses_total.into(), count)) }
             td { (health(&row.health)) }
-            td { (form::delete(visit, &row.id, &row.name, &action!(DeleteNetwork, "name={}", row.id))) }
+            td { (change(visit, row)) (form::delete(visit, &row.id, &row.name, &action!(DeleteNetwork, "name={}", row.id))) }
         }
     } };
     let body = html! {
@@ -46,6 +46,26 @@ pub(super) async fn networks(visit: &Visit<'_>) -> Result<Page, ApiError> {
         (outbound(visit, &gateways, &networks))
     };
     Ok(Page::new("Networks", body).watching("network").command("network list"))
+}
+
+/// Draws the form for a network's MTU, or for the pool and router of a provider network.
+fn change(visit: &Visit, row: &proto::Network) -> Markup {
+    let form = Form::filled(visit, &format!("set-{}", row.id), &row.revision);
+    let (title, fields) = match &row.bridge {
+        None if visit.may_change() => {
+            let hint = "In bytes. A running machine keeps its MTU until it is stopped and started.";
+            ("Change MTU", form.text("mtu", "MTU", &row.mtu.to_string(), hint))
+        }
+        Some(bridge) if visit.is_operator() && !bridge.external_dhcp => (
+            "Change addresses",
+            html! {
+                (form.text("pool", "Addresses for machines", &bridge.pool, "They must include those in use."))
+                (form.text("router", "Router", or(&bridge.router, "none"), "An address, or none."))
+            },
+        ),
+        _ => return html! {},
+    };
+    form.folded(title, fields, "Save", &action!(SetNetwork, "tenant={}&name={}", row.tenant, row.id))
 }
 
 /// Draws the form for a network that is the hosts' own.

@@ -193,6 +193,7 @@ calls! { |it, call|
     CreateNetwork => it.network_create(call).await;
     ListNetworks => it.network_list(call).await;
     GetNetwork => it.one_of(call, view::network).await;
+    SetNetwork => it.changed(call, network::set, view::network).await;
     DeleteNetwork => it.do_change(call, network::delete).await;
     CreateRoutedNetwork => it.changed(call, network::create_routed, view::network).await;
     CreateDefaultNetwork => it.changed(call, network::create_default, view::network).await;

@@ -127,7 +127,6 @@ fn opens_ssh(state: &State, vm: &Vm) -> String {
 }
 
 pub(crate) fn network(state: &State, network: &Network) -> proto::Network {
-    let (first, last) = network.addresses();
     proto::Network {
         revision: state.revision(network),
         labels: super::tenants::label::view(state, network),
@@ -140,7 +139,7 @@ pub(crate) fn network(state: &State, network: &Network) -> proto::Network {
         mtu: network.mtu,
         health: health(health::of_network(state, network)),
         addresses_used: u32::try_from(state.addresses_used(network.id)).unwrap_or(u32::MAX),
-        addresses_total: u32::from(last) - u32::from(first) + 1,
+        addresses_total: network.address_count(),
         isolated: network.outside == Outside::Isolated,
         routed: network.routed.is_some(),
         is_default: network.routed.is_some_and(|routed| routed.is_default),

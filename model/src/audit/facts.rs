@@ -117,6 +117,12 @@ pub(super) fn of_network(state: &State, network: &Network) -> Facts {
     let acl = state.network_filters().get(&network.id).into_iter().flat_map(|it| &it.acl);
     facts
         .extend(acl.map(|it| ("ACL", format!("{} {} IPv{}", it.number, it.direction, if it.is_ipv6 { 6 } else { 4 }))));
+    if state.knows(crate::level::TRAFFIC) {
+        let bridge = network.outside.bridge();
+        facts.extend((network.mtu > 0).then(|| ("mtu", network.mtu.to_string())));
+        facts.extend(bridge.map(|it| ("pool", format!("{}-{}", it.pool.0, it.pool.1))));
+        facts.extend(bridge.and_then(|it| it.router).map(|ip| ("router", ip.to_string())));
+    }
     facts
 }
 

@@ -34,6 +34,13 @@ pub enum NetworkCommand {
     DeleteEmpty {
         network: NetworkId,
     },
+    /// Change what is given. Only a provider network has a pool and a router, and only the others have an MTU.
+    Set {
+        network: NetworkId,
+        mtu: Option<u32>,
+        pool: Option<(Ipv4Addr, Ipv4Addr)>,
+        router: Option<Option<Ipv4Addr>>,
+    },
 }
 
 /// Floating IPs.

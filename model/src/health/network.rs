@@ -9,20 +9,48 @@ pub fn answering(state: &State, owner: Option<Placement>) -> Option<&Node> {
 }
 
 pub fn of_network(state: &State, network: &Network) -> Health {
-    let (first, last) = network.addresses();
-    let total = (u64::from(u32::from(last)) + 1).saturating_sub(u32::from(first).into());
+    let total = u64::from(network.address_count());
     let mut health = Health::default();
     if state.addresses_used(network.id) as u64 >= total {
         health = Health::new(Grade::Degraded, format!("all its {total} addresses are in use"))
             .remedy("Delete a machine, or use another network.");
     }
     let health = applied::of_network(state, network.id, network.outside.bridge().is_none()).and(health);
+    let health = mismatch(state, network).unwrap_or_default().and(health);
     let gateway = state.needs_gateway(network.id).then(|| of_gateway(state, network));
     match gateway.filter(|gateway| !gateway.grade.serves()) {
         // Its machines still reach each other.
         Some(gateway) => Health { grade: Grade::Degraded, ..gateway.through("its gateway") }.and(health),
         None => health,
     }
+}
+
+/// Finds a network that no host can carry, or whose MTU is too high for one of its hosts.
+fn mismatch(state: &State, network: &Network) -> Option<Health> {
+    // The MTU of a host that has never attached is 0.
+    let hosts = || state.nodes().values().filter(|node| node.mtu > 0);
+    let (reason, remedy) = match network.outside.bridge() {
+        Some(bridge) if hosts().next().is_none() || hosts().any(|node| bridge.is_on(node)) => return None,
+        Some(bridge) => (
+            format!("no host has a {}", bridge.device_text()),
+            "An operator must set the device up and restart the agents, or create the network with another.".into(),
+        ),
+        None => {
+            let members = state.members(network.id).filter_map(|id| state.nodes().get(&id));
+            let lowest = members.min_by_key(|node| node.mtu).filter(|node| (1..network.mtu).contains(&node.mtu));
+            let (whose, limit) = match lowest {
+                Some(node) => (format!("its host {} carries", node.name), node.mtu),
+                None if hosts().any(|node| node.mtu >= network.mtu) => return None,
+                None => ("any host carries".into(), hosts().map(|node| node.mtu).max()?),
+            };
+            (
+                format!("its MTU of {} is above the {limit} that {whose}", network.mtu),
+                format!("Run 'trefoil network set {} --mtu {limit}', or raise the hosts' MTU.", network.name),
+            )
+        }
+    };
+    let sentence = format!("Network {} does not fit the hosts: {reason}.", network.name);
+    Some(Health::new(Grade::Degraded, reason).remedy(remedy).alert("network-mismatch", network.id, sentence))
 }
 
 /// Judges the gateway of a network that needs one.

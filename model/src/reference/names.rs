@@ -107,7 +107,7 @@ impl State {
     }
 
     /// Refuses a provider network that would give out a floating IP. One from an earlier pool is not in the present pool.
-    fn holds_no_floating_ip(&self, bridge: &HostBridge) -> Result<(), Rejection> {
+    pub(crate) fn holds_no_floating_ip(&self, bridge: &HostBridge) -> Result<(), Rejection> {
         let (first, last) = bridge.pool;
         let is_in_pool = |ip| self.cluster().floating_pool.iter().any(|(first, last)| (first..=last).contains(&ip));
         let is_taken = |ip: &&_| (first..=last).contains(*ip) || bridge.router == Some(**ip);

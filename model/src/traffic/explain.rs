@@ -473,7 +473,7 @@ fn host(vm: &Vm) -> Option<NodeId> {
 fn gateway(network: &Network) -> Option<Ipv4Addr> {
     match network.outside.bridge() {
         None => Some(network.range.gateway()),
-        Some(bridge) => (!bridge.external_dhcp).then_some(bridge.pool.0),
+        Some(bridge) => (!bridge.external_dhcp).then_some(bridge.host_address()),
     }
 }
 

@@ -20,6 +20,7 @@ pub fn entries() -> Vec<Entry> {
         }),
         Command::User(UserCommand::SignOn { identity: token, name: name(), role: Role::Auditor, token, details }),
         Command::Cloud(CloudCommand::SetLbDomain { domain: "lb.example.org".into() }),
+        Command::Network(NetworkCommand::Set { network: NetworkId(1), mtu: Some(1390), pool: None, router: None }),
         Command::Volume(VolumeCommand::Rename { volume: VolumeId(1), name: name() }),
         Command::Upkeep(UpkeepCommand::NoteCeph {
             pool: StoragePoolId(1),

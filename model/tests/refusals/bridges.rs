@@ -17,6 +17,7 @@ fn office(name: &str, device: &str, router: u8, pool: (u8, u8)) -> Command {
         pool: (ip(pool.0), ip(pool.1)),
         attachment: Attachment::Bridge,
         external_dhcp: false,
+        kept_host_address: None,
     };
     Command::Network(NetworkCommand::Create {
         tenant: TenantId(1),
@@ -197,7 +198,14 @@ fn every_check_that_a_node_fails_is_explained_and_the_first_one_refuses() {
 fn a_machine_goes_to_no_host_whose_kernel_or_wiring_lacks_what_it_needs() {
     let mut cloud = Cloud::new();
     let (device, attachment, pool) = ("eth1".into(), Attachment::Vlan(7), ([10, 9, 0, 5].into(), [10, 9, 0, 9].into()));
-    let outside = Outside::Bridge(HostBridge { device, router: None, pool, attachment, external_dhcp: false });
+    let outside = Outside::Bridge(HostBridge {
+        device,
+        router: None,
+        pool,
+        attachment,
+        external_dhcp: false,
+        kept_host_address: None,
+    });
     let (tenant, range) = (TenantId(1), "10.9.0.0/24".parse().unwrap());
     cloud.done(Command::Network(NetworkCommand::Create { tenant, name: "vlan".into(), range, outside, range6: None }));
     cloud.done(Command::Vm(VmCommand::Create {
@@ -257,7 +265,14 @@ fn a_vlan_is_used_once() {
     cloud.done(Command::Tenant(TenantCommand::Create { name: "other".into(), quota }));
     let mut on_vlan = |tenant| {
         let (device, attachment, pool) = ("eth1".into(), Attachment::Vlan(7), (ip(100), ip(110)));
-        let outside = Outside::Bridge(HostBridge { device, router: None, pool, attachment, external_dhcp: false });
+        let outside = Outside::Bridge(HostBridge {
+            device,
+            router: None,
+            pool,
+            attachment,
+            external_dhcp: false,
+            kept_host_address: None,
+        });
         let (tenant, name, range) = (TenantId(tenant), "office".into(), "192.0.2.0/24".parse().unwrap());
         cloud.apply(Command::Network(NetworkCommand::Create { tenant, name, range, outside, range6: None }))
     };
@@ -268,9 +283,93 @@ fn a_vlan_is_used_once() {
 #[test]
 fn external_dhcp_is_refused_where_a_guest_could_take_the_address_of_a_host() {
     let (device, attachment, pool) = ("eth1".into(), Attachment::Flat, (ip(1), ip(254)));
-    let outside = Outside::Bridge(HostBridge { device, router: Some(ip(9)), pool, attachment, external_dhcp: true });
+    let outside = Outside::Bridge(HostBridge {
+        device,
+        router: Some(ip(9)),
+        pool,
+        attachment,
+        external_dhcp: true,
+        kept_host_address: None,
+    });
     let (tenant, name, range) = (TenantId(1), "office".into(), "192.0.2.0/24".parse().unwrap());
     let refused =
         Cloud::new().apply(Command::Network(NetworkCommand::Create { tenant, name, range, outside, range6: None }));
     assert!(refused.unwrap_err().to_string().contains("which a host or controller has"));
+}
+
+fn set(network: NetworkId, mtu: Option<u32>, pool: Option<(u8, u8)>, router: Option<u8>) -> Command {
+    let (pool, router) = (pool.map(|(first, last)| (ip(first), ip(last))), router.map(|last| Some(ip(last))));
+    Command::Network(NetworkCommand::Set { network, mtu, pool, router })
+}
+
+fn latest_cloud() -> Cloud {
+    let mut cloud = Cloud::new();
+    for level in cloud.state.quorum().level + 1..=level::LATEST {
+        cloud.done(Command::Cloud(CloudCommand::RaiseLevel { level }));
+    }
+    cloud
+}
+
+#[test]
+fn a_pool_grows_both_ways_and_never_loses_an_address_in_use() {
+    let mut cloud = latest_cloud();
+    cloud.done(office("office", "vmbr0", 254, (100, 102)));
+    assert!(cloud.desk("one").is_ok() && cloud.desk("two").is_ok());
+    for (pool, router, why) in [
+        (Some((100, 101)), None, "include 192.0.2.102, which machine 'two' has"),
+        (Some((101, 110)), None, "include 192.0.2.100, from which the hosts answer"),
+        (Some((100, 254)), None, "without the router's"),
+        (None, Some(101), "without the router's"),
+    ] {
+        let refusal = cloud.apply(set(OFFICE, None, pool, router)).unwrap_err().to_string();
+        assert!(refusal.contains(why), "{refusal}");
+    }
+    let grow = set(OFFICE, None, Some((99, 103)), Some(253));
+    assert_eq!(grow.right(), Right::Operator);
+    cloud.done(grow);
+    assert!(cloud.desk("three").is_ok() && cloud.desk("four").is_ok());
+    assert!(matches!(cloud.desk("five"), Err(Rejection::NoAddress { .. })));
+    assert_eq!(
+        [2, 3, 4, 5].map(|vm| cloud.state.vms().get(&VmId(vm)).unwrap().nics[0].ip),
+        [101, 102, 99, 103].map(ip)
+    );
+    let network = cloud.state.networks().get(&OFFICE).unwrap();
+    assert_eq!((network.outside.bridge().unwrap().host_address(), network.address_count()), (ip(100), 4));
+    assert_eq!(health::of_network(&cloud.state, network).reason, "no host has a bridge 'vmbr0'");
+    model::invariant::check(&cloud.state).unwrap();
+}
+
+#[test]
+fn a_network_above_the_mtu_of_its_hosts_raises_an_alert_until_it_is_lowered() {
+    let (mut cloud, lan) = (latest_cloud(), NetworkId(1));
+    let attach = |cloud: &mut Cloud, mtu| {
+        let Node { id: node, address, underlay, hypervisor, capacity, bridges, wiring, .. } =
+            cloud.state.nodes().get(&NODE).unwrap().clone();
+        let level = level::LATEST;
+        cloud.done(Command::Host(HostCommand::Attach {
+            node,
+            address,
+            underlay,
+            hypervisor,
+            capacity,
+            bridges,
+            mtu,
+            wiring,
+            level,
+        }));
+    };
+    let reason = |cloud: &Cloud| health::of_network(&cloud.state, cloud.state.networks().get(&lan).unwrap()).reason;
+    attach(&mut cloud, 8950);
+    for (mtu, why) in [(1279, "at least 1280"), (8951, "at most 8950")] {
+        assert!(cloud.apply(set(lan, Some(mtu), None, None)).unwrap_err().to_string().contains(why));
+    }
+    cloud.done(set(lan, Some(8950), None, None));
+    attach(&mut cloud, 1350);
+    assert!(reason(&cloud).starts_with("its MTU of 8950 is above the 1350"), "{}", reason(&cloud));
+    let Ok(Reply::Vm(vm)) = cloud.create_in(lan, "stranded") else { panic!("a machine") };
+    let place = Command::Vm(VmCommand::Place { vm, node: NODE });
+    assert!(matches!(cloud.apply(place.clone()), Err(Rejection::NoRoom { .. })));
+    cloud.done(set(lan, Some(1350), None, None));
+    cloud.done(place);
+    assert_eq!((reason(&cloud), cloud.state.assignment(NODE).unwrap().networks[0].mtu), (String::new(), 1350));
 }

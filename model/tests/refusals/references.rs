@@ -312,7 +312,14 @@ fn a_provider_network_does_not_give_out_a_floating_ip_of_an_earlier_pool() {
     cloud.done(Command::FloatingIp(FloatingIpCommand::Create { tenant: BOLT, vm: None }));
     cloud.done(Command::FloatingIp(FloatingIpCommand::SetPool { ranges: vec![] }));
     let (device, pool) = ("br0".into(), ([203, 0, 113, 1].into(), [203, 0, 113, 9].into()));
-    let bridge = HostBridge { device, router: None, pool, attachment: Attachment::Bridge, external_dhcp: false };
+    let bridge = HostBridge {
+        device,
+        router: None,
+        pool,
+        attachment: Attachment::Bridge,
+        external_dhcp: false,
+        kept_host_address: None,
+    };
     let (name, range, outside) = ("office".into(), "203.0.113.0/24".parse().unwrap(), Outside::Bridge(bridge));
     let create = Command::Network(NetworkCommand::Create { tenant: BOLT, name, range, outside, range6: None });
     assert_eq!(cloud.apply(create).unwrap_err().to_string(), "address '203.0.113.1' is in use: it is a floating IP");

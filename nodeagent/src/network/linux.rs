@@ -53,6 +53,7 @@ mod gateway;
 mod ingress;
 pub(crate) mod inotify;
 mod kernel;
+mod mtu;
 mod name_servers;
 mod namespace;
 mod netlink;
@@ -146,7 +147,8 @@ impl LinuxNetwork {
         let links = self.netlink.links().await?;
         segment::check_port(&links, &names, desired)?;
         let mtu = self.mtu_of(desired, &links);
-        segment::Bridge { netlink: &self.netlink, names: &names, mtu }.ensure().await?;
+        let device_mtu = self.device_mtu(desired, &links, mtu);
+        segment::Bridge { netlink: &self.netlink, names: &names, mtu: device_mtu }.ensure().await?;
         let egress = egress::Egress { netlink: &self.netlink, names: &names, desired };
         if desired.outside == Outside::Nat {
             egress.ensure_table(&links).await?;
@@ -162,14 +164,18 @@ impl LinuxNetwork {
                         .ensure()
                         .await
                 }
-                None => segment::Tunnel { netlink: &self.netlink, names: &names, mtu, local, desired }.ensure().await,
+                None => {
+                    segment::Tunnel { netlink: &self.netlink, names: &names, mtu: device_mtu, local, desired }
+                        .ensure()
+                        .await
+                }
             }
         };
         let inwards = async {
             if desired.outside.has_external_dhcp() {
                 return Ok(());
             }
-            let gateway = gateway::Gateway { netlink: &self.netlink, names: &names, mtu, desired };
+            let gateway = gateway::Gateway { netlink: &self.netlink, names: &names, mtu: device_mtu, desired };
             let inside = gateway.ensure().await?;
             if desired.outside == Outside::Nat {
                 egress.ensure(&inside).await?;
@@ -183,7 +189,8 @@ impl LinuxNetwork {
         // the other, which may be in the middle of restarting a server.
         let (outwards, inwards) = tokio::join!(outwards, inwards);
         outwards.and(inwards)?;
-        segment::adopt_taps(&self.netlink, &names, desired).await
+        segment::adopt_taps(&self.netlink, &names, desired).await?;
+        self.widen_taps(desired, device_mtu).await
     }
 
     async fn difference(
@@ -196,7 +203,8 @@ impl LinuxNetwork {
         let names = Names::of(self.cloud, desired.network);
         let netlink = &self.netlink;
         let mtu = self.mtu_of(desired, links);
-        let tunnel = segment::Tunnel { netlink, names: &names, mtu, local: self.local, desired };
+        let device_mtu = self.device_mtu(desired, links, mtu);
+        let tunnel = segment::Tunnel { netlink, names: &names, mtu: device_mtu, local: self.local, desired };
         let leads_on = match desired.outside.bridge() {
             Some(to) if to.attachment != Attachment::Bridge => physical::is_right(links, &names, to),
             Some(to) => bridge_link::BridgeLink { netlink, names: &names, mtu, to: &to.device }.is_right(links),
@@ -206,14 +214,18 @@ impl LinuxNetwork {
             return Ok(Difference::Damaged("the rules"));
         }
         self.fail_closed.lock().await.cover(&names, Some(desired));
+        if self.has_tap_of_other_mtu(desired, links, mtu) {
+            return Ok(Difference::Outdated);
+        }
         let has_taps = segment::taps_are_right(netlink, links, &names, desired).await?;
-        if !(leads_on && has_taps && segment::Bridge { netlink, names: &names, mtu }.is_right(links)) {
+        if !(leads_on && has_taps && segment::Bridge { netlink, names: &names, mtu: device_mtu }.is_right(links)) {
             return Ok(Difference::Damaged("the devices"));
         }
         if desired.outside.has_external_dhcp() {
             return Ok(Difference::None);
         }
-        let Some(inside) = (gateway::Gateway { netlink, names: &names, mtu, desired }).scan(links).await? else {
+        let Some(inside) = (gateway::Gateway { netlink, names: &names, mtu: device_mtu, desired }).scan(links).await?
+        else {
             return Ok(Difference::Damaged("the gateway"));
         };
         let server = dhcp::Server { names: &names, mtu, desired };

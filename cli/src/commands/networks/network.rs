@@ -3,12 +3,15 @@
 use api::{
     error::ApiError,
     labels::Labeled,
-    proto::{CreateNetworkRequest, CreateRoutedNetworkRequest, ExplainTrafficRequest, HostBridge, Network, TenantRef},
+    proto::{
+        CreateNetworkRequest, CreateRoutedNetworkRequest, ExplainTrafficRequest, HostBridge, ListVmsRequest, Network,
+        SetNetworkRequest, TenantRef,
+    },
 };
-use clap::Subcommand;
+use clap::{Subcommand, builder::NonEmptyStringValueParser};
 
 use crate::{
-    context::{Context, change, delete, list, read},
+    context::{Context, all_pages, change, delete, list, read},
     output::{Rows, details},
 };
 
@@ -62,6 +65,23 @@ pub enum NetworkCommand {
     Show {
         /// Name or id
         network: String,
+    },
+    /// Changes a network's MTU, or the pool and router of a provider network
+    #[command(after_help = "Examples:\n  trefoil network set blue --mtu 1390\n  \
+                            trefoil network set office --pool 192.0.2.50-192.0.2.199")]
+    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
+    Set {
+        /// Name or id
+        network: String,
+        /// MTU in bytes, from 1280 to what the network's hosts carry
+        #[arg(long, value_name = "BYTES", group = "change", value_parser = clap::value_parser!(u32).range(1..))]
+        mtu: Option<u32>,
+        /// Addresses to give to machines; they must include those in use (operators)
+        #[arg(long, value_name = "FIRST-LAST", group = "change", value_parser = NonEmptyStringValueParser::new())]
+        pool: Option<String>,
+        /// Address of the router, or 'none' (operators)
+        #[arg(long, value_name = "ADDRESS", group = "change", value_parser = NonEmptyStringValueParser::new())]
+        router: Option<String>,
     },
     /// Says whether traffic reaches a machine, and why
     #[command(after_help = "Examples:\n  trefoil network explain web --to db --port 5432\n  \
@@ -120,7 +140,11 @@ pub async fn run(command: NetworkCommand, context: &Context) -> Result<(), ApiEr
             made(&change!(context, create_network, body)?, context)
         }
         NetworkCommand::List => list(context).await,
-        NetworkCommand::Show { network } => show(network, context).await,
+        NetworkCommand::Show { network } => show(&read!(context, get_network, context.named(network))?, context),
+        NetworkCommand::Set { network, mtu, pool, router } => {
+            let (mtu, pool, router) = (mtu.unwrap_or(0), pool.unwrap_or_default(), router.unwrap_or_default());
+            set(SetNetworkRequest { tenant: context.tenant.clone(), name: network, mtu, pool, router }, context).await
+        }
         NetworkCommand::Explain { from, to, port } => {
             let traffic = if port.bytes().all(|b| b.is_ascii_digit()) { format!("tcp/{port}") } else { port };
             let body = ExplainTrafficRequest { tenant: context.tenant.clone(), from, to, traffic };
@@ -157,8 +181,36 @@ fn used(network: &Network) -> String {
     format!("{} of {}", network.addresses_used, network.addresses_total)
 }
 
-async fn show(name: String, context: &Context) -> Result<(), ApiError> {
-    let network = &read!(context, get_network, context.named(name))?;
+/// Changes the network, and names the running machines, which do not learn a new MTU or router at once.
+async fn set(body: SetNetworkRequest, context: &Context) -> Result<(), ApiError> {
+    const MAX_NAMED: usize = 20;
+    let old = read!(context, get_network, context.named(body.name.clone()))?;
+    let new = change!(context, set_network, body)?;
+    show(&new, context)?;
+    let router = |network: &Network| network.bridge.as_ref().map(|bridge| bridge.router.clone());
+    let kept = match () {
+        () if old.mtu != new.mtu => "the former MTU until they are stopped and started",
+        () if router(&old) != router(&new) => "the former router until they renew their DHCP lease",
+        () => return Ok(()),
+    };
+    let mut names = all_pages(async |after| {
+        let (tenant, network) = (new.tenant.clone(), new.id.clone());
+        let body = ListVmsRequest { tenant, network, status: "running".into(), after, ..Default::default() };
+        let page = read!(context, list_vms, body)?;
+        Ok((page.vms.into_iter().map(|vm| vm.name).collect(), page.next))
+    })
+    .await?;
+    if names.len() > MAX_NAMED {
+        let more = names.split_off(MAX_NAMED).len();
+        names.push(format!("and {more} more"));
+    }
+    if !names.is_empty() {
+        eprintln!("warning: these machines may keep {kept}: {}", names.join(", "));
+    }
+    Ok(())
+}
+
+fn show(network: &Network, context: &Context) -> Result<(), ApiError> {
     let bridge = network.bridge.clone().unwrap_or_default();
     let pairs = [
         ("id", network.id.clone()),

@@ -1,5 +1,7 @@
 //! Tenant networks.
 
+use std::net::Ipv4Addr;
+
 use api::{error::ApiError, proto};
 use model::{
     Attachment, Cidr, Command, HostBridge, Network, NetworkCommand, Outside, Range6, Request, State, TenantId, reserved,
@@ -101,19 +103,45 @@ fn host_bridge(body: &proto::HostBridge, range: Cidr) -> Result<HostBridge, ApiE
         (true, Some(id)) => Attachment::Vlan(id.try_into().map_err(|_| refuse(id, "1 to 4094"))?),
     };
     let pool = match body.external_dhcp {
-        false => super::floating::range(&body.pool),
-        true if body.pool.is_empty() => Some((range.gateway(), (u32::from(range.broadcast()) - 1).into())),
+        false => pool(&body.pool)?,
+        true if body.pool.is_empty() => (range.gateway(), (u32::from(range.broadcast()) - 1).into()),
         true => {
             return Err(ApiError::must_be("pool", &body.pool, "left out with external DHCP"));
         }
     };
-    let pool = pool.ok_or_else(|| {
-        let allowed = "the first and the last address for machines, such as 192.0.2.100-192.0.2.199";
-        ApiError::must_be("pool", &body.pool, allowed)
-    })?;
-    let router = Some(&body.router).filter(|router| !router.is_empty()).map(|router| router.parse()).transpose();
-    let router = router.map_err(|_| ApiError::must_be("router", &body.router, "an IPv4 address"))?;
-    Ok(HostBridge { device: body.device.clone(), router, pool, attachment, external_dhcp: body.external_dhcp })
+    let router = (!body.router.is_empty()).then(|| router(&body.router)).transpose()?;
+    Ok(HostBridge {
+        device: body.device.clone(),
+        router,
+        pool,
+        attachment,
+        external_dhcp: body.external_dhcp,
+        kept_host_address: None,
+    })
+}
+
+fn pool(text: &str) -> Result<(Ipv4Addr, Ipv4Addr), ApiError> {
+    let allowed = "the first and the last address for machines, such as 192.0.2.100-192.0.2.199";
+    super::floating::range(text).ok_or_else(|| ApiError::must_be("pool", text, allowed))
+}
+
+fn router(text: &str) -> Result<Ipv4Addr, ApiError> {
+    text.parse().map_err(|_| ApiError::must_be("router", text, "an IPv4 address"))
+}
+
+pub(in crate::service) fn set(
+    state: &State,
+    caller: &Caller,
+    body: &proto::SetNetworkRequest,
+) -> Result<Command, ApiError> {
+    let network = resolve::id::<Network>(state, caller, &body.tenant, &body.name)?;
+    let pool = (!body.pool.is_empty()).then(|| pool(&body.pool)).transpose()?;
+    let router = match body.router.as_str() {
+        "" => None,
+        "none" => Some(None),
+        text => Some(Some(router(text)?)),
+    };
+    Ok(Command::Network(NetworkCommand::Set { network, mtu: Some(body.mtu).filter(|mtu| *mtu > 0), pool, router }))
 }
 
 pub(in crate::service) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {

@@ -234,6 +234,7 @@ fn networks() -> Vec<Row> {
         ("CreateNetwork", "range bridge.device", Required),
         ("CreateNetwork", "isolated bridge.physical bridge.external_dhcp", Means("no")),
         ("CreateNetwork", "bridge range6 bridge.router bridge.vlan", Means("none")),
+        ("SetNetwork", "mtu pool router", Means("as it is")),
         ("CreateNetwork", "bridge.pool", RequiredUnless("external_dhcp")),
         ("CreateSecurityGroup SetSecurityGroup ShareImage", "add", Means("none")),
         ("SetSecurityGroup ShareImage", "remove", Means("none")),

@@ -179,7 +179,7 @@ impl State {
         }
         let (first, last) = network.addresses();
         let held = self.index.addresses.get(&network.id).is_some_and(|used| used.contains_key(&ip.into()));
-        if held || !(first..=last).contains(&ip) {
+        if held || !(first..=last).contains(&ip) || network.reserved_address() == Some(ip) {
             return Err(Cause::AddressTaken.invalid(
                 "ip",
                 ip,
@@ -204,7 +204,8 @@ impl State {
         let from = dense.map_or(first, |(last, _)| *last + 1);
         let mut used = used.range(from..).map(|(address, _)| *address).peekable();
         let free = (from..=last).filter(|address| used.next_if_eq(address).is_none());
-        let free: Vec<Ipv4Addr> = free.take(count).map(Into::into).collect();
+        let free: Vec<Ipv4Addr> =
+            free.map(Into::into).filter(|ip| Some(*ip) != network.reserved_address()).take(count).collect();
         let name = &network.name;
         match free.len() {
             0 => Err(Rejection::NoAddress { network: format!("network '{name}'") }),

@@ -8,6 +8,11 @@ use crate::{
     apply::{Applied, EntryContext, check},
 };
 
+mod change;
+
+/// The minimum of IPv6.
+const MIN_MTU: u32 = 1280;
+
 impl State {
     pub(in crate::apply) fn create_network(
         &mut self,
@@ -58,7 +63,7 @@ impl State {
         }
         if let Outside::Bridge(bridge) = outside {
             self.check_attachment(bridge)?;
-            self.check_bridge(range, bridge)?;
+            self.check_bridge(range, bridge, None)?;
         }
         self.check_range(range, outside)?;
         let mtu = if outside.bridge().is_some() { 0 } else { self.common_mtu() };
@@ -89,10 +94,9 @@ impl State {
         Ok(id)
     }
 
-    /// Returns the lowest tunnel MTU of all hosts, in bytes; 0 when no host has reported one. Ignores hosts below the IPv6 minimum
-    /// of 1280.
+    /// Returns the lowest tunnel MTU of all hosts, in bytes; 0 when no host has reported one. Ignores hosts below [`MIN_MTU`].
     fn common_mtu(&self) -> u32 {
-        self.nodes.values().map(|node| node.mtu).filter(|mtu| *mtu >= 1280).min().unwrap_or(0)
+        self.nodes.values().map(|node| node.mtu).filter(|mtu| *mtu >= MIN_MTU).min().unwrap_or(0)
     }
 
     fn check_range6(&self, tenant: TenantId, range6: Range6, outside: &Outside) -> Result<(), Rejection> {
@@ -162,9 +166,9 @@ impl State {
         }
     }
 
-    /// Checks that the address pool of a bridged network contains no address that is otherwise in use.
-    fn check_bridge(&self, range: Cidr, bridge: &HostBridge) -> Result<(), Rejection> {
-        let HostBridge { device, router, pool, attachment, external_dhcp } = bridge;
+    /// Checks that the address pool of a bridged network contains no address that is otherwise in use. `own` is the network, if it exists.
+    fn check_bridge(&self, range: Cidr, bridge: &HostBridge, own: Option<NetworkId>) -> Result<(), Rejection> {
+        let HostBridge { device, router, pool, attachment, external_dhcp, .. } = bridge;
         if !check::is_device(device) {
             return Err(check::invalid(
                 if *attachment == Attachment::Bridge { "bridge" } else { "physical" },
@@ -202,8 +206,10 @@ impl State {
         if let Some((first, last)) = self.cluster().floating_pool.iter().find(|range| overlap(**range, *pool)) {
             return refuse(format!("addresses without {first}-{last}, which floating IPs are given from"));
         }
-        let mut beside = self.bridged().filter(|(_, other)| {
-            (&other.device, other.attachment) == (device, *attachment) && overlap(other.pool, *pool)
+        let mut beside = self.bridged().filter(|(network, other)| {
+            Some(network.id) != own
+                && (&other.device, other.attachment) == (device, *attachment)
+                && overlap(other.pool, *pool)
         });
         match beside.next() {
             Some((network, _)) => refuse(format!("addresses that network '{}' does not give out", network.name)),

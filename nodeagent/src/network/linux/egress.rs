@@ -92,7 +92,7 @@ impl Egress<'_> {
             && switches::are_set(&self.outer_switches(uplinks))
             && ingress::is_led_in(self.netlink, self.names, &router.claims, host, uplinks).await?
             && (!router.has_transit()
-                || transit::is_right(&netlink_in(&inside.namespace).await?, inside, router).await?))
+                || transit::is_right(&netlink_in(&inside.namespace).await?, inside, self.desired).await?))
     }
 
     fn outer_switches(&self, uplinks: &[String]) -> Switches {
@@ -153,7 +153,7 @@ impl Egress<'_> {
         // Removes the file first, so that a half-applied change is not mistaken for the previous configuration.
         let _ = fs::remove_file(self.file());
         let (inner, router) = (netlink_in(&inside.namespace).await?, self.desired.router.clone());
-        transit::ensure(&inner, inside, &router).await?;
+        transit::ensure(&inner, inside, self.desired).await?;
         nft_in(&inside.namespace, translate_once(self.desired)).await?;
         inside.namespace.within(|| switches::set(&inner_switches())).await.map_err(failed("enter a namespace"))??;
         switches::set(&self.outer_switches(&uplinks))?;

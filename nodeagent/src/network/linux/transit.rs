@@ -13,7 +13,7 @@ use super::{
     super::Result,
     failed,
     gateway::{INSIDE, Inside},
-    netlink::{Held, Netlink},
+    netlink::{Held, Link, Netlink},
     segment::{expect, find},
     switches::{self, Switches, of_device},
 };
@@ -49,9 +49,19 @@ fn held(index: u32, router: &DesiredRouter) -> Held {
     Held { index, ip: address(router.node).into(), prefix: PREFIX }
 }
 
-pub async fn is_right(inner: &Netlink, inside: &Inside, router: &DesiredRouter) -> Result<bool> {
+/// The veth may have more than the network's MTU, but the devices of other hosts need not.
+fn mtu(links: &[Link], desired: &DesiredNetwork) -> u32 {
+    let veth = find(links, INSIDE).map_or(0, |link| link.mtu);
+    if desired.mtu == 0 { veth } else { veth.min(desired.mtu) }
+}
+
+pub async fn is_right(inner: &Netlink, inside: &Inside, desired: &DesiredNetwork) -> Result<bool> {
+    let router = &desired.router;
     let found = inner.listing().await?;
-    let Some(own) = find(&found.links, DEVICE).filter(|link| link.up).map(|link| held(link.index, router)) else {
+    let Some(own) = find(&found.links, DEVICE)
+        .filter(|link| link.up && link.mtu == mtu(&found.links, desired))
+        .map(|link| held(link.index, router))
+    else {
         return Ok(false);
     };
     Ok(found.held.contains(&own)
@@ -61,7 +71,8 @@ pub async fn is_right(inner: &Netlink, inside: &Inside, router: &DesiredRouter) 
 }
 
 /// Makes the device when it is needed, and routes exactly the remote VMs over it. It stays as long as the namespace does.
-pub async fn ensure(inner: &Netlink, inside: &Inside, router: &DesiredRouter) -> Result<()> {
+pub async fn ensure(inner: &Netlink, inside: &Inside, desired: &DesiredNetwork) -> Result<()> {
+    let router = &desired.router;
     if find(&inner.links().await?, DEVICE).is_none() {
         if !router.has_transit() {
             return Ok(());
@@ -70,9 +81,10 @@ pub async fn ensure(inner: &Netlink, inside: &Inside, router: &DesiredRouter) ->
         inner.add(DEVICE, device.build()).await?;
     }
     inside.namespace.within(|| switches::set(&settings())).await.map_err(failed("enter a namespace"))??;
-    let index = expect(&inner.links().await?, DEVICE)?.index;
+    let links = inner.links().await?;
+    let index = expect(&links, DEVICE)?.index;
     inner.add_address(&held(index, router)).await?;
-    inner.change(DEVICE, LinkUnspec::new_with_index(index).up().build()).await?;
+    inner.change(DEVICE, LinkUnspec::new_with_index(index).mtu(mtu(&links, desired)).up().build()).await?;
     inner.connect(&held(index, router)).await?;
     for ip in inner.reached().await?.led_to(index).into_iter().filter(|ip| !router.remote.contains_key(ip)) {
         inner.lead_to(index, ip, Ipv4Addr::UNSPECIFIED, false).await?;

@@ -17,6 +17,7 @@ fn machines_join_the_network_of_a_bridge_that_the_host_has() {
         device: "vmbr0".into(),
         attachment: model::Attachment::Bridge,
         external_dhcp: false,
+        kept_host_address: None,
         router: Some([10, 0, 0, 1].into()),
         pool: ([10, 0, 0, 10].into(), [10, 0, 0, 99].into()),
     };

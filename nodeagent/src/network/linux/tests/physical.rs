@@ -18,8 +18,14 @@ fn wire(host: &Host) -> Wiring {
 }
 
 fn provided(id: u32, last: u8, device: &str, attachment: Attachment, external_dhcp: bool) -> DesiredNetwork {
-    let to =
-        HostBridge { device: device.into(), router: Some(ip(1)), pool: (ip(10), ip(99)), attachment, external_dhcp };
+    let to = HostBridge {
+        device: device.into(),
+        router: Some(ip(1)),
+        pool: (ip(10), ip(99)),
+        attachment,
+        external_dhcp,
+        kept_host_address: None,
+    };
     DesiredNetwork { outside: Outside::Bridge(to), ..desired(id, &[last], &[]) }
 }
 

@@ -11,11 +11,11 @@ use model::{DesiredNetwork, NodeId, Outside, Rule, Sender, Traffic};
 
 use super::{
     explained::site::set,
-    hosts::{Guest, Host, lab},
+    hosts::{Agent, CLOUD, Guest, Host, lab},
     sockets::{Connection, Place},
     until,
 };
-use crate::network::contract::{desired, float};
+use crate::network::contract::{desired, float, mac};
 
 pub const FLOATING: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 50);
 const FIXED: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 51);
@@ -254,4 +254,36 @@ fn tcp_passes_for_guests_that_ignore_the_networks_mtu() {
     }
     one.shell("nft flush map bridge trefoil_test own");
     assert!(guest.call(outside.underlay, &outside.listen(81)).is_cut(), "without the rules, full packets are lost");
+}
+
+#[test]
+fn a_change_of_the_mtu_cuts_no_connection_and_reaches_new_guests() {
+    let Some([one, two, outside]) = lab() else { return };
+    let mut agents = [Agent::start(&one, vec![on(1, &[11, 12])]), Agent::start(&two, vec![on(2, &[13])])];
+    let mut set_mtu = |mtu| {
+        for agent in &mut agents {
+            agent.wanted[0].mtu = mtu;
+            agent.reconcile();
+            assert!(!agent.has_told(), "a change is no damage");
+        }
+    };
+    let mtus = |host: &Host| host.shell("ip -o link | grep -E ' tf[bxgt]' | grep -o 'mtu [0-9]*' | sort -u");
+    let [old, far] = [(&one, 11), (&two, 13)].map(|(host, last)| boot(host, last));
+    // A bridge lets frames of any size pass that are still to be segmented.
+    assert!([&old, &far].iter().all(|it| it.does("ip link set eth0 gso_max_segs 1")));
+    let open = [old.call(ip(13), &far.listen(80)), old.call(outside.underlay, &outside.listen(80))];
+    set_mtu(1300);
+    all_carry(&open, "after the MTU was lowered");
+    let new = Guest::plug(&one, 5, 12);
+    assert_eq!(new.lease()["mtu"], "1300");
+    one.shell(&format!("ip link set {} mtu 1300", CLOUD.tap(mac(5, 12))));
+    set_mtu(1300);
+    assert_eq!(mtus(&one), "mtu 1450\n");
+
+    two.shell("ip link set under0 mtu 1400");
+    Agent::start(&two, vec![DesiredNetwork { mtu: 1300, ..on(2, &[13]) }]);
+    assert!(two.shell("ip link show tfxtest5").contains("mtu 1350"));
+    two.shell("ip link set under0 mtu 9000");
+    Agent::start(&two, vec![DesiredNetwork { mtu: 8950, ..on(2, &[13]) }]);
+    assert_eq!(mtus(&two), "mtu 8950\n");
 }

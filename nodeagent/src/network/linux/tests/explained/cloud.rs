@@ -77,6 +77,7 @@ impl Cloud {
             pool: ([192, 0, 2, 100].into(), [192, 0, 2, 199].into()),
             attachment: Attachment::Bridge,
             external_dhcp: false,
+            kept_host_address: None,
         });
         for (tenant, name, range, range6, outside) in [
             (ACME, "blue", "10.0.0.0/24", "fd00:7::/64", Outside::Nat),

@@ -1,0 +1,91 @@
+//! Changes the MTU of a network, and the pool and router of a provider network.
+
+use std::net::Ipv4Addr;
+
+use super::MIN_MTU;
+use crate::{
+    HostBridge, Network, NetworkId, Outside, Rejection, Reply, State,
+    apply::{Applied, EntryContext, check},
+};
+
+impl State {
+    /// `None` keeps a value.
+    pub(in crate::apply) fn set_network(
+        &mut self,
+        m: EntryContext,
+        id: NetworkId,
+        mtu: Option<u32>,
+        pool: Option<(Ipv4Addr, Ipv4Addr)>,
+        router: Option<Option<Ipv4Addr>>,
+    ) -> Applied {
+        let old = self.visible::<Network>(m, id)?.clone();
+        let mut new = old.clone();
+        if let Some(mtu) = mtu.filter(|mtu| *mtu != old.mtu) {
+            self.check_mtu(&old, mtu)?;
+            new.mtu = mtu;
+        }
+        if pool.is_some() || router.is_some() {
+            let Some(bridge) = old.outside.bridge() else {
+                return Err(check::invalid("network", &old.name, "a provider network, to have a pool or a router"));
+            };
+            let mut bridge = HostBridge { router: router.unwrap_or(bridge.router), ..bridge.clone() };
+            if let Some(pool) = pool {
+                self.change_pool(id, &mut bridge, pool)?;
+            }
+            self.check_bridge(old.range, &bridge, Some(id))?;
+            self.holds_no_floating_ip(&bridge)?;
+            new.outside = Outside::Bridge(bridge);
+        }
+        if new != old {
+            // No index depends on these fields.
+            self.networks.put(id, new);
+            self.renumber_members(id);
+        }
+        Ok(Reply::Network(id))
+    }
+
+    fn check_mtu(&self, network: &Network, mtu: u32) -> Result<(), Rejection> {
+        if network.outside.bridge().is_some() {
+            return Err(check::invalid("mtu", mtu, "left out: a provider network has the MTU of its device"));
+        }
+        if mtu < MIN_MTU {
+            return Err(check::invalid("mtu", mtu, format!("at least {MIN_MTU}")));
+        }
+        // A lower MTU strands nothing, even if it is still too high for a host.
+        if mtu < network.mtu {
+            return Ok(());
+        }
+        let in_use = self.members(network.id).filter_map(|id| self.nodes.get(&id)).map(|node| node.mtu).min();
+        let (limit, whose) = match in_use {
+            Some(limit) => (limit, "all its hosts carry"),
+            None => (self.nodes.values().map(|node| node.mtu).max().unwrap_or(0), "a host carries"),
+        };
+        match mtu <= limit {
+            true => Ok(()),
+            false => Err(check::invalid("mtu", mtu, format!("at most {limit}, which {whose}"))),
+        }
+    }
+
+    /// Refuses a pool that leaves out an address in use.
+    fn change_pool(&self, id: NetworkId, bridge: &mut HostBridge, pool: (Ipv4Addr, Ipv4Addr)) -> Result<(), Rejection> {
+        let refuse = |allowed: String| Err(check::invalid("pool", format!("{}-{}", pool.0, pool.1), allowed));
+        if bridge.external_dhcp {
+            return refuse("left out with external DHCP".into());
+        }
+        let contains = |ip: Ipv4Addr| (pool.0..=pool.1).contains(&ip);
+        let used = self.index.addresses.get(&id).into_iter().flatten();
+        if let Some((ip, vm)) = used.map(|(ip, vm)| (Ipv4Addr::from(*ip), *vm)).find(|(ip, _)| !contains(*ip)) {
+            let holder = match self.directed_by(vm) {
+                Some(balancer) => format!("load balancer '{}'", balancer.name),
+                None => format!("machine '{}'", self.vms.get(&vm).map_or("", |vm| &vm.name)),
+            };
+            return refuse(format!("addresses that include {ip}, which {holder} has"));
+        }
+        let (host, is_used) = (bridge.host_address(), self.addresses_used(id) > 0);
+        if is_used && !contains(host) {
+            return refuse(format!("addresses that include {host}, from which the hosts answer its machines"));
+        }
+        (bridge.pool, bridge.kept_host_address) = (pool, Some(host).filter(|host| is_used && *host != pool.0));
+        Ok(())
+    }
+}
