@@ -25,6 +25,7 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, rustls::server::Acceptor, server::TlsStream};
 use tokio_stream::wrappers::ReceiverStream;
 
+mod coalesce;
 mod connection;
 
 use connection::Connection;
@@ -48,7 +49,7 @@ const HELLO_BYTES: usize = 16 << 10;
 const REST_OF_HELLO: Duration = Duration::from_millis(5);
 
 /// Connections whose handshake is done.
-pub(crate) type Incoming<S> = ReceiverStream<io::Result<Connection<S>>>;
+pub(crate) type Incoming<S> = ReceiverStream<io::Result<Connection<TlsStream<S>>>>;
 
 /// Listens until `stopped`. Returns two streams: connections of other controllers, which run on the quorum's threads,
 /// and all others.
@@ -175,11 +176,11 @@ fn files_in(percent: u64) -> usize {
 struct Port<S> {
     tls: TlsAcceptor,
     guests: Arc<Semaphore>,
-    done: mpsc::Sender<io::Result<Connection<S>>>,
+    done: mpsc::Sender<io::Result<Connection<TlsStream<S>>>>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Port<S> {
-    fn new(tls: &TlsAcceptor, guests: usize) -> (Self, mpsc::Receiver<io::Result<Connection<S>>>) {
+    fn new(tls: &TlsAcceptor, guests: usize) -> (Self, mpsc::Receiver<io::Result<Connection<TlsStream<S>>>>) {
         let (done, ready) = mpsc::channel(HANDSHAKES);
         (Self { tls: tls.clone(), guests: Arc::new(Semaphore::new(guests)), done }, ready)
     }
