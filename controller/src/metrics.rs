@@ -11,6 +11,7 @@ use model::{
 use prometheus_client::{
     encoding::text::encode,
     metrics::{
+        counter::Counter,
         family::Family,
         gauge::{ConstGauge, Gauge},
     },
@@ -58,6 +59,7 @@ pub(crate) async fn scrape(core: &Core, with_machines: bool) -> String {
     ] {
         all.0.register(name, help, ConstGauge::new(micros as f64 / 1e6));
     }
+    lock_holds(core, &mut all);
     health(core, &mut all).await;
     let mut vms = Status::ALL.map(|status| (status, 0));
     let (now, mut oldest) = (core.replica.now(), 0);
@@ -87,6 +89,22 @@ pub(crate) async fn scrape(core: &Core, with_machines: bool) -> String {
     let mut text = String::new();
     encode(&mut text, &all.0).expect("a string takes everything");
     text
+}
+
+fn lock_holds(core: &Core, all: &mut Gauges) {
+    let holds = ["read", "write"].into_iter().zip(core.replica.lock_holds());
+    let help = "Longest hold of the state's lock in the last one or two minutes; no entry is applied during a read";
+    all.add(
+        "state_lock_hold_max_seconds",
+        help,
+        "mode",
+        holds.clone().map(|(mode, it)| (mode, it.longest.as_secs_f64())),
+    );
+    let totals = Family::<Labels, Counter<f64, AtomicU64>>::default();
+    for (mode, it) in holds {
+        totals.get_or_create(&vec![("mode", mode.into())]).inc_by(it.total.as_secs_f64());
+    }
+    all.0.register("state_lock_held_seconds", "Sum of all holds of the state's lock", totals);
 }
 
 /// Counts the alerts by kind, and the things by noun and health.

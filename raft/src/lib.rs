@@ -42,6 +42,7 @@ mod wire;
 pub use clock::wall_millis;
 pub use error::{MembershipError, OpenError, ProposeError, ReadError};
 pub use feed::{Changes, Compacted};
+pub use machine::LockHolds;
 pub use propose::{Committed, PROPOSE_DEADLINE, Proposal};
 pub use replica::{Replica, ReplicaConfig, Timing};
 pub use rollback::{Rollback, WENT_BACK};

@@ -34,6 +34,11 @@ use crate::{
     status::HashAt,
 };
 
+mod holds;
+
+use holds::HoldTimer;
+pub use holds::LockHolds;
+
 /// Limits the entries that are applied per hold of the lock.
 const CHUNK_ENTRIES: usize = 512;
 /// No further entry is applied once the lock has been held for this long. An entry's size says little about its work: a host's loss
@@ -52,6 +57,8 @@ pub struct Machine {
 
 struct Shared {
     view: RwLock<View>,
+    read_holds: HoldTimer,
+    write_holds: HoldTimer,
     tables: StateStore,
     snapshots: SnapshotStore,
     hashes: Mutex<Hashes>,
@@ -101,6 +108,8 @@ impl Machine {
         let shared = Shared {
             last_applied: Mutex::new(view.applied),
             view: RwLock::new(view),
+            read_holds: HoldTimer::new(),
+            write_holds: HoldTimer::new(),
             feed,
             woken: Mutex::default(),
             tables,
@@ -145,7 +154,16 @@ impl Machine {
 
     pub fn read<T>(&self, f: impl FnOnce(&State, u64) -> T) -> T {
         let view = self.shared.view.read().unwrap_or_else(PoisonError::into_inner);
-        f(&view.state, view.applied.map_or(0, |p| p.index))
+        let began = Instant::now();
+        let result = f(&view.state, view.applied.map_or(0, |p| p.index));
+        drop(view);
+        self.shared.read_holds.note(began, Instant::now());
+        result
+    }
+
+    /// See [`crate::Replica::lock_holds`].
+    pub fn lock_holds(&self) -> [LockHolds; 2] {
+        [&self.shared.read_holds, &self.shared.write_holds].map(|timer| timer.read(Instant::now()))
     }
 
     pub fn watch_applied(&self) -> watch::Receiver<u64> {
@@ -229,6 +247,7 @@ impl Machine {
             view.applied = Some(applied);
             self.note(&view.state);
             self.woken().append(&mut view.state.take_woken());
+            self.shared.write_holds.note(began, Instant::now());
         }
         let (rows, changes) = gathered.into_parts();
         (batch.rows, batch.applied) = (rows, Some(applied));

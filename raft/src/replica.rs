@@ -303,6 +303,11 @@ impl Replica {
         self.core.machine.read(f)
     }
 
+    /// Returns how long readers have held the state's lock, and how long `apply` has.
+    pub fn lock_holds(&self) -> [crate::LockHolds; 2] {
+        self.core.machine.lock_holds()
+    }
+
     /// Returns the tables on disk, for reading the archive. They hold all entries up to [`Self::watch_applied`].
     pub fn tables(&self) -> &storage::state::StateStore {
         self.core.machine.tables()
