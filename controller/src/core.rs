@@ -215,7 +215,7 @@ impl Core {
         }
         match freshness {
             Freshness::Linearizable => self.linearize().await?,
-            Freshness::AtLeast(index) => self.applied(index).await.map_err(|_| {
+            Freshness::AtLeast(index) => self.applied_elsewhere(index).await.map_err(|_| {
                 ErrorCode::Unavailable.error(format!("this controller has not come to log index {index} yet"))
             })?,
             Freshness::Stale => {}
@@ -281,6 +281,19 @@ impl Core {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ErrorCode::Unavailable.error("this controller is stopping")),
             Err(_) => Err(ApiError::timeout("it is done, but this controller is too far behind to show it")),
+        }
+    }
+
+    /// Works like `applied`, for an index that another controller gave. The leader sends a commit at once only if it was asked.
+    async fn applied_elsewhere(&self, index: u64) -> Result<(), ApiError> {
+        let ask = async {
+            drop(Box::pin(self.replica.linearize()).await);
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            applied = self.applied(index) => applied,
+            never = ask => never,
         }
     }
 

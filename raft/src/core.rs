@@ -113,11 +113,8 @@ impl Core {
         call: &Call,
         deadline: Duration,
     ) -> Result<Answer, CallError> {
-        let mut leadership = self.leadership.subscribe();
         let deposed = async {
-            let another = leadership.wait_for(|now| now.leader.is_some_and(|id| id != leader)).await;
-            // An error means that this replica has stopped, and so has the caller.
-            drop(another);
+            self.until_replaced(leader).await;
             // A read can be repeated at once.
             if !matches!(call, Call::ReadIndex) {
                 tokio::time::sleep(DEPOSED_GRACE).await;
@@ -127,6 +124,13 @@ impl Core {
             outcome = self.call(leader, call, deadline) => outcome,
             () = deposed => Err(CallError::Unclear(tonic::Status::aborted("another controller leads now"))),
         }
+    }
+
+    /// Waits until another leader than this one is known.
+    pub async fn until_replaced(&self, leader: ControllerId) {
+        let mut leadership = self.leadership.subscribe();
+        // An error means that this replica has stopped, and so has the caller.
+        drop(leadership.wait_for(|now| now.leader.is_some_and(|id| id != leader)).await);
     }
 
     /// Waits until the leader or the term differs from `seen`, or for a short time.

@@ -2,7 +2,8 @@
 //!
 //! A round asks the leader for an index that covers every write acknowledged before the round. The leader confirms
 //! with a quorum that it still leads. Readers that come during a round share the next one. That is correct because it
-//! begins after they came. Each reader then waits until its own replica has applied that index.
+//! begins after they came. Each reader then waits until its own replica has applied that index. [`follower`] says when a
+//! follower's request is itself the confirmation.
 //!
 //! The index may be that of a new leader's first entry, which is not committed yet. If that leader is replaced by one with a shorter
 //! log, an idle cloud does not reach the index. So a reader that still waits when the leader changes asks again.
@@ -19,8 +20,9 @@ use crate::{
     core::{Core, SharedCore},
     error::ReadError,
     status::Leadership,
-    wire::{Answer, Call},
 };
+
+mod follower;
 
 /// Longest time that a reader waits in all.
 pub const READ_DEADLINE: Duration = Duration::from_secs(5);
@@ -64,7 +66,7 @@ impl Core {
         timeout_at(deadline, wait).await.unwrap_or(Err(ReadError::NoQuorum))
     }
 
-    async fn round(&self) -> Result<u64, ReadError> {
+    async fn round(&self, link: &mut follower::Link) -> Result<u64, ReadError> {
         let deadline = Instant::now() + ROUND_DEADLINE;
         loop {
             if self.stopping() {
@@ -74,10 +76,7 @@ impl Core {
             let attempt = match seen.leader {
                 None => None,
                 Some(leader) if leader.0 == self.id => self.confirm().await,
-                Some(leader) => match self.call_leader(leader, &Call::ReadIndex, ATTEMPT_DEADLINE).await {
-                    Ok(Answer::ReadIndex(result)) => result.ok(),
-                    Ok(_) | Err(_) => None,
-                },
+                Some(leader) => self.ask_leader(leader, seen.term, link).await,
             };
             if let Some(index) = attempt {
                 return Ok(index);
@@ -136,12 +135,13 @@ impl Progress {
 
 /// Runs one round after the other, each for the readers that wait when it begins. Runs as long as the replica.
 pub async fn round_loop(core: SharedCore, mut readers: mpsc::Receiver<oneshot::Sender<Result<u64, ReadError>>>) {
+    let mut link = follower::Link::default();
     while let Some(first) = readers.recv().await {
         let mut waiting = vec![first];
         while let Ok(next) = readers.try_recv() {
             waiting.push(next);
         }
-        let result = core.round().await;
+        let result = core.round(&mut link).await;
         for reader in waiting {
             // The reader may have stopped waiting.
             drop(reader.send(result.clone()));

@@ -37,7 +37,11 @@ use crate::{
     wire::{self, Answer, AppendAnswer, AppendRequest, Call, MAX_FRAME_BYTES, SnapshotAnswer, SnapshotHead},
 };
 
+mod commits;
+mod exchange;
 mod timeout;
+
+pub use exchange::Exchange;
 
 use self::timeout::{Owed, late};
 
@@ -77,6 +81,7 @@ pub struct Peers {
     tls: Arc<TlsFor>,
     pub observed: Arc<Observed>,
     pub elections: Arc<Elections>,
+    pub awaited: Arc<commits::Awaited>,
     /// See [`crate::ReplicaConfig::addresses`].
     pub addresses: Arc<BTreeMap<u64, String>>,
     runtime: Handle,
@@ -104,8 +109,8 @@ impl Peers {
     /// Creates the connection pool. Call it on the runtime that should run the connections.
     pub fn new(tls: Arc<TlsFor>, heartbeat_timeout: Duration) -> Self {
         let (runtime, append_timeout) = (Handle::current(), APPEND_TIMEOUT);
-        let (observed, elections, addresses, channels) = Default::default();
-        Self { tls, observed, elections, addresses, runtime, heartbeat_timeout, append_timeout, channels }
+        let (observed, elections, awaited, addresses, channels) = Default::default();
+        Self { tls, observed, elections, awaited, addresses, runtime, heartbeat_timeout, append_timeout, channels }
     }
 
     pub fn address(&self, id: u64, node: &BasicNode) -> String {
@@ -202,15 +207,7 @@ pub struct Connection {
     address: String,
     lane: Lane,
     /// Stream of the last heartbeat, if that was answered.
-    heartbeats: Option<Heartbeats>,
-}
-
-/// A reusable stream of append requests that carry no entries. openraft would open a new stream for each heartbeat, and each
-/// linearizable read is a round of heartbeats. Opening a stream costs several times as much as a message, so this stream is kept
-/// open.
-struct Heartbeats {
-    requests: mpsc::Sender<Frame>,
-    answers: Streaming<Frame>,
+    heartbeats: Option<Exchange>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Peers {
@@ -248,6 +245,7 @@ impl Connection {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let (owed, limit) = (Owed::default(), self.peers.append_timeout);
+        let input = commits::hold_back(input, self.peers.awaited.watch(self.id), commits::DELAY);
         let requests = owed.count(input).map(|request| wire::encode(&AppendRequest::from(request)));
         let answers = timeout(limit, self.open(requests)).await.map_err(|_| network(&late()))??;
         Ok(Box::pin(owed.enforce(answers, limit).map(appended)))
@@ -266,35 +264,18 @@ impl Connection {
         }))
     }
 
-    /// Sends a heartbeat on the kept stream, or on a new stream if the peer has restarted since. If the caller stops waiting for
-    /// the response, the stream is dropped too, so that requests and responses stay paired.
+    /// Sends a heartbeat on the kept stream. openraft would open a new stream for each.
     async fn heartbeat(&mut self, request: Frame) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        if let Some(kept) = self.heartbeats.take()
-            && let Some((answer @ Ok(_), kept)) = kept.exchange(request.clone()).await
-        {
-            return self.keep(answer, kept);
-        }
-        let (requests, frames) = mpsc::channel(1);
-        let ended = || network(&Status::unavailable("the peer ended the stream of heartbeats"));
-        // The request goes out with the stream's headers, which saves a round trip.
-        requests.try_send(request).map_err(|_| ended())?;
-        let mut answers = self.open(ReceiverStream::new(frames)).await?;
-        let answer = answers.next().await.ok_or_else(ended)?;
-        self.keep(answer, Heartbeats { requests, answers })
-    }
-
-    /// Keeps the stream for reuse after a successful response. After any other response the peer closes the stream.
-    fn keep(
-        &mut self,
-        answer: Result<Frame, Status>,
-        heartbeats: Heartbeats,
-    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        let answer = appended(answer);
+        let (kept, peers, id, address) = (self.heartbeats.take(), &self.peers, self.id, &self.address);
+        let open = |frames| async move { peers.client(id, address, Lane::Control)?.append(frames).await };
+        let (answer, stream) = Exchange::ask(kept, request, open).await.map_err(|status| rpc_error(&status))?;
+        let answer = appended(Ok(answer));
         // A heartbeat names the last entry that the peer has acknowledged.
         if matches!(answer, Ok(Err(openraft::raft::AppendError::Conflict { .. }))) {
             self.peers.observed.has_lost_entries(self.id);
         }
-        self.heartbeats = matches!(answer, Ok(Ok(_))).then_some(heartbeats);
+        // After a refusal the peer closes the stream.
+        self.heartbeats = matches!(answer, Ok(Ok(_))).then_some(stream);
         answer
     }
 
@@ -304,15 +285,6 @@ impl Connection {
     ) -> Result<Streaming<Frame>, RPCError<TypeConfig>> {
         let answers = self.client(self.lane)?.append(frames).await;
         Ok(answers.map_err(|status| rpc_error(&status))?.into_inner())
-    }
-}
-
-impl Heartbeats {
-    /// Sends a request and returns its answer, or `None` when the peer has ended the stream.
-    async fn exchange(mut self, request: Frame) -> Option<(Result<Frame, Status>, Self)> {
-        self.requests.send(request).await.ok()?;
-        let answer = self.answers.next().await?;
-        Some((answer, self))
     }
 }
 

@@ -6,7 +6,6 @@ use api::tls::Holder;
 use futures::{Stream, StreamExt, future};
 use model::ControllerId;
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
-use tokio::time::Instant;
 use tonic::{
     Request, Response, Status, Streaming,
     service::{Interceptor, interceptor::InterceptedService},
@@ -15,15 +14,15 @@ use tonic::{
 use crate::{
     core::{Core, SharedCore},
     dialect::{Snapshot, TypeConfig, Vote},
-    error::ReadError,
-    linear::READ_DEADLINE,
     machine,
     proto::{
         Frame,
         peer_server::{Peer, PeerServer},
     },
     succession::Watched,
-    wire::{self, Answer, AppendAnswer, AppendRequest, Call, MAX_FRAME_BYTES, SnapshotAnswer, SnapshotHead},
+    wire::{
+        self, Answer, AppendAnswer, AppendRequest, Call, MAX_FRAME_BYTES, ReadRequest, SnapshotAnswer, SnapshotHead,
+    },
 };
 
 /// Service for the controller's server: `Server::builder().add_service(replica.service())`.
@@ -90,6 +89,25 @@ impl Peer for Serve {
         Ok(Response::new(Box::pin(answers)))
     }
 
+    type ReadsStream = Self::AppendStream;
+
+    async fn reads(&self, request: Request<Streaming<Frame>>) -> Result<Response<Self::ReadsStream>, Status> {
+        let (peer, holder) = caller(&self.core, &request)?;
+        let core = self.core.clone();
+        let answer = move |frame: Result<Frame, Status>| {
+            // A stream can outlast its sender's membership or key.
+            let (core, is_member) = (core.clone(), core.trust.member(&holder).is_ok());
+            async move {
+                if !is_member {
+                    return Err(stranger());
+                }
+                let ReadRequest { vote } = wire::decode_call(&frame?)?;
+                Ok(wire::encode(&core.read_index_for(peer, Some(vote.into())).await))
+            }
+        };
+        Ok(Response::new(Box::pin(request.into_inner().then(answer).take_until(self.until_stopped()))))
+    }
+
     async fn call(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let (peer, _) = caller(&self.core, &request)?;
         let answer = self.answer(peer, wire::decode_call(request.get_ref())?).await?;
@@ -144,12 +162,11 @@ impl Serve {
                 Answer::Transfer(answer.map_err(Into::into))
             }
             Call::Propose { proposals, millis } => {
-                Answer::Propose(core.propose_for_follower(proposals, Duration::from_millis(millis)).await)
+                let results = core.propose_for_follower(proposals, Duration::from_millis(millis)).await;
+                core.peers.awaited.raise(peer.0, results.iter().flatten().map(|it| it.index).max().unwrap_or(0));
+                Answer::Propose(results)
             }
-            Call::ReadIndex if core.leadership().leader == Some(ControllerId(core.id)) => {
-                Answer::ReadIndex(core.read_index(Instant::now() + READ_DEADLINE).await)
-            }
-            Call::ReadIndex => Answer::ReadIndex(Err(ReadError::NoQuorum)),
+            Call::ReadIndex => Answer::ReadIndex(core.read_index_for(peer, None).await),
             Call::Change(change) => Answer::Change(core.change_as_leader(change).await),
             Call::Report => Answer::Report(core.report().into()),
             Call::Vitals => {

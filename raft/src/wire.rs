@@ -49,6 +49,14 @@ pub enum Answer {
     Vitals(model::vitals::ControllerVitals),
 }
 
+/// A request for a read index, with the sender's vote as it stood after its readers came.
+#[derive(Serialize, Deserialize)]
+pub struct ReadRequest {
+    pub vote: Vote,
+}
+
+pub type ReadAnswer = Result<u64, ReadError>;
+
 /// The first frame of a snapshot.
 #[derive(Serialize, Deserialize)]
 pub struct SnapshotHead {

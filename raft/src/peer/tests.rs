@@ -22,6 +22,12 @@ impl Peer for Hanging {
         Ok(Response::new(Box::pin(answers.chain(stream::pending()))))
     }
 
+    type ReadsStream = Self::AppendStream;
+
+    async fn reads(&self, _: Request<Streaming<Frame>>) -> Result<Response<Self::ReadsStream>, Status> {
+        future::pending().await
+    }
+
     async fn call(&self, _: Request<Frame>) -> Result<Response<Frame>, Status> {
         future::pending().await
     }

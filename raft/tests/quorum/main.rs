@@ -2,6 +2,7 @@
 
 mod apart;
 mod cut_short;
+mod reads;
 mod support;
 
 use std::time::{Duration, Instant};
