@@ -66,7 +66,7 @@ pub const CLOUD: &str = "Cloud";
 pub const GROUPS: [Group; 7] = [
     Group {
         heading: "Start here",
-        commands: "up down setup doctor login alert task watch audit receiver",
+        commands: "up down setup doctor login status alert task watch audit receiver",
         entries: &[
             &[("", "Overview")],
             &[("activity", "Activity"), ("tasks", "Tasks"), ("notifications", "Notifications")],

@@ -82,6 +82,7 @@ pub mod codec;
 pub mod defaults;
 mod devices;
 pub mod error;
+pub mod forecast;
 pub mod former;
 pub mod groups;
 pub mod invitation;

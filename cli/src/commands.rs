@@ -110,6 +110,11 @@ pub enum Command {
     /// Where alerts are sent: mail, webhooks, Alertmanager, pings
     #[command(subcommand)]
     Receiver(quorum::receiver::ReceiverCommand),
+    /// Shows the cloud's health, and what the loss of each server or of the site would cost
+    ///
+    /// A tenant sees what would become of its own VMs. The exit status is 1 with a critical alert, and 5 without a quorum.
+    #[command(after_help = "Examples:\n  trefoil status\n  trefoil status --strict --output json")]
+    Status(quorum::status::StatusArgs),
     /// Problems that need a person's attention now
     #[command(subcommand)]
     Alert(quorum::alert::AlertCommand),
@@ -233,6 +238,7 @@ async fn dispatch(command: Command, global: &Global, format: Format) -> Result<(
         Command::DeviceClass(command) => machines::device_class::run(command, &context()?).await,
         Command::Offsite(command) => storage::offsite::run(command, global, format).await,
         Command::Receiver(command) => quorum::receiver::run(command, &context()?.without_default_tenant()).await,
+        Command::Status(args) => quorum::status::run(&args, &context()?.without_default_tenant()).await,
         Command::Alert(command) => quorum::alert::run(command, &context()?).await,
         Command::Audit(command) => tenants::audit::run(command, &context()?).await,
         Command::Invoice(command) => tenants::invoice::run(command, &context()?).await,

@@ -40,6 +40,7 @@ mod choices;
 mod cloud;
 mod counts;
 mod device_classes;
+mod forecast;
 mod form;
 mod frame;
 mod graphs;
@@ -278,6 +279,7 @@ fn page<'a>(visit: &'a Visit<'a>, parts: &[&'a str]) -> BoxFuture<'a, Result<Pag
         ["storage-pools"] => pools::list(visit).boxed(),
         ["storage-pools", pool] => pools::show(visit, pool).boxed(),
         ["tenants"] => people::tenants(visit).boxed(),
+        ["recovery", "plan"] => forecast::plan_page(visit).boxed(),
         ["recovery"] => cloud::recovery(visit).boxed(),
         ["quarantine"] => quarantine::page(visit).boxed(),
         ["quorum"] => cloud::quorum(visit).boxed(),

@@ -20,7 +20,7 @@ use tokio_stream::Stream;
 use tonic::metadata::{Ascii, MetadataValue};
 
 pub(crate) mod authority;
-mod backup;
+pub(crate) mod backup;
 pub(crate) mod caller;
 mod change;
 pub(crate) mod cloud_keys;
@@ -29,6 +29,7 @@ pub(crate) mod delayed;
 pub(crate) mod deliver;
 pub(crate) mod downtime;
 mod durations;
+pub(crate) mod forecast;
 pub(crate) mod former;
 pub(crate) mod history;
 pub(crate) mod https;
@@ -97,6 +98,7 @@ pub(crate) struct Core {
     /// Limits reads of the archive at a time, by tenant: each takes a thread and the disk.
     pub readers: Slots<String>,
     pub past: history::Cache,
+    pub forecasts: forecast::Forecasts,
     /// Limits how often the history is read, by tenant.
     pub past_reads: Rate<TenantId>,
     /// Limits changes per second, by tenant. Not replicated, because its purpose is to spare the log.
@@ -189,6 +191,7 @@ impl Core {
             guest_calls: Rate::default(),
             readers: Slots::new(MOST_READERS, MOST_READERS / 4),
             past: Default::default(),
+            forecasts: Default::default(),
             past_reads: Rate::default(),
             changes: Rate::default(),
             sign_ins: Rate::default(),

@@ -1,5 +1,6 @@
 //! What a controller does only while it leads: plans, keeps the quorum's membership, and scales load balancers.
 
+mod admission;
 pub(crate) mod autoscaler;
 pub(crate) mod fitness;
 mod member_checks;

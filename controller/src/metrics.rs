@@ -61,6 +61,7 @@ pub(crate) async fn scrape(core: &Core, with_machines: bool) -> String {
     }
     lock_holds(core, &mut all);
     health(core, &mut all).await;
+    failover(core, &mut all).await;
     let mut vms = Status::ALL.map(|status| (status, 0));
     let (now, mut oldest) = (core.replica.now(), 0);
     each_row(core, |state, vm: &Vm| {
@@ -105,6 +106,15 @@ fn lock_holds(core: &Core, all: &mut Gauges) {
         totals.get_or_create(&vec![("mode", mode.into())]).inc_by(it.total.as_secs_f64());
     }
     all.0.register("state_lock_held_seconds", "Sum of all holds of the state's lock", totals);
+/// Adds the forecasts. They are left out without a quorum.
+async fn failover(core: &Core, all: &mut Gauges) {
+    let Some(latest) = core.overview(core.findings(None).await.voters, std::time::Duration::ZERO).await else { return };
+    let stranded =
+        latest.overview.servers.iter().filter_map(|it| Some((&it.nodes.first()?.1, it.stranded().count() as u64)));
+    let help = "VMs that are meant to restart elsewhere, and could not if this host failed";
+    all.counts("failover_stranded_vms", help, "node", stranded);
+    let age = ConstGauge::new(latest.current_at.elapsed().as_secs_f64());
+    all.0.register("failover_forecast_age_seconds", "Time since the forecasts were last current", age);
 }
 
 /// Counts the alerts by kind, and the things by noun and health.

@@ -18,6 +18,7 @@ pub(crate) fn start(core: &Arc<Core>) {
     tokio::spawn(alerts::watch(core.clone()));
     tokio::spawn(alerts::measure_free_space(core.clone()));
     tokio::spawn(alerts::check_daily(core.clone()));
+    tokio::spawn(crate::core::forecast::keep_current(core.clone()));
     tokio::spawn(runs::locate(core.clone()));
     tokio::spawn(lead(core.clone()));
 }

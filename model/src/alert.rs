@@ -42,7 +42,7 @@ pub(crate) const CRITICAL_AT_LEVEL_3: &[&str] = CRITICAL.split_at(15).0;
 pub(crate) const KINDS_AT_LEVEL_3: &[&str] = KINDS.split_at(61).0;
 
 /// Every kind of alert.
-pub const KINDS: [&str; 76] = [
+pub const KINDS: [&str; 77] = [
     "no-quorum",
     "controller-unreachable",
     "states-differ",
@@ -112,6 +112,7 @@ pub const KINDS: [&str; 76] = [
     "node-starts-fail",
     "host-went-back",
     "credential-expiring",
+    "failover-at-risk",
     "storage-pool-error",
     "storage-pool-not-redundant",
     "node-moves-fail",

@@ -60,6 +60,8 @@ pub const STACKS: u32 = 3;
 pub const SIZES: u32 = 3;
 /// The level that keeps disks through partial failures, and reports those (ADR 0128).
 pub const PARTIAL_FAILURES: u32 = 4;
+/// The level that can reserve capacity for the loss of a host (ADR 0137).
+pub const FORECASTS: u32 = 4;
 
 /// The level from which reasons and refusals count in the hash by their codes (ADR 0129).
 pub const REASON_CODES: u32 = 4;

@@ -105,13 +105,34 @@ pub fn work(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command
     if recoverable(state).next().is_some() {
         return commands;
     }
-    commands.extend(place(state, telemetry, &mut ranking, now));
+    commands.extend(place(state, telemetry, &mut ranking, now, |vm| !state.needs_admission(vm)));
     commands.extend(moves::due(state, now, &mut ranking));
     // VMs take precedence over rehearsals. Place no rehearsal if this plan reserves capacity for VMs, because the state does not
     // show that yet.
     commands.extend(rehearsal::rehearse(state, telemetry, now, !ranking.has_promised()));
     commands.extend(copies::replicate(state, telemetry, now));
     commands.into_iter().collect()
+}
+
+/// Plans the part of all this that follows from the loss of hosts, for a forecast.
+pub(crate) fn recovery(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command> {
+    if recoverable(state).next().is_some() {
+        return recover(state);
+    }
+    let placed = place(state, telemetry, &mut LoadRanking::new(state, telemetry), now, |vm| !state.needs_admission(vm));
+    [placed, gateways::place(state, telemetry)].concat()
+}
+
+/// Plans where the VMs would go that [`work`] leaves to [`crate::forecast::Forecaster::admit`].
+pub(crate) fn new_vms(
+    state: &State,
+    telemetry: &Telemetry,
+    now: Timestamp,
+    is_wanted: impl Fn(&Vm) -> bool,
+) -> Vec<Command> {
+    place(state, telemetry, &mut LoadRanking::new(state, telemetry), now, |vm| {
+        state.needs_admission(vm) && is_wanted(vm)
+    })
 }
 
 /// Finds nodes whose state should change: they are silent, only their guard sends heartbeats, they are back, or their lease has
@@ -230,7 +251,13 @@ fn advances(state: &State, telemetry: &Telemetry, vm: &crate::Vm) -> bool {
 }
 
 /// Places each waiting VM on the least loaded node with room, or records why there is no such node. Tenants are served round-robin.
-fn place(state: &State, telemetry: &Telemetry, ranking: &mut LoadRanking, now: Timestamp) -> Vec<Command> {
+fn place(
+    state: &State,
+    telemetry: &Telemetry,
+    ranking: &mut LoadRanking,
+    now: Timestamp,
+    is_wanted: impl Fn(&Vm) -> bool,
+) -> Vec<Command> {
     // VMs that still have their disk on a lost host take their turns too.
     let on_lost_hosts = state.index.lost_nodes.iter().flat_map(|node| state.vms_on_node(*node));
     let released: BTreeMap<VmId, Vm> =
@@ -244,13 +271,15 @@ fn place(state: &State, telemetry: &Telemetry, ranking: &mut LoadRanking, now: T
     // Place directors of load balancers before all other VMs, because many VMs are useless without their director.
     let directs = |id: &VmId| state.directed_by(*id).is_some();
     let mut directors = state.index.unplaced.foremost.iter().copied().filter(directs).take(PLACED);
-    for _ in 0..LOOKED_AT {
+    let mut looked_at = 0;
+    while looked_at < LOOKED_AT {
         let next = directors.next().map(|id| (id, None)).or_else(|| served.next().map(|(id, kind)| (id, Some(kind))));
         let Some((id, kind)) = next.filter(|_| commands.len() < PLACED) else { break };
-        let Some(vm) = released.get(&id).or_else(|| state.vms().get(&id)).filter(|_| kind.is_none() || !directs(&id))
-        else {
+        let Some(vm) = released.get(&id).or_else(|| state.vms().get(&id)).filter(|vm| is_wanted(vm)) else { continue };
+        looked_at += 1;
+        if kind.is_some() && directs(&id) {
             continue;
-        };
+        }
         let need = state.need(vm);
         if ranking.rehomes(&need) {
             continue;

@@ -49,6 +49,7 @@ pub const DELETE_DEADLINE: &str = "delete-deadline-millis";
 pub const VM_ATTEMPTS: &str = "vm-attempts";
 pub const NODE_SILENCE: &str = "node-silence-millis";
 pub const NODE_RETURN: &str = "node-return-millis";
+pub const RESERVE_FAILOVER_CAPACITY: &str = "reserve-failover-capacity";
 pub const PAUSE_WINDOW: &str = "recovery-pause-window-millis";
 pub const PAUSE_SHARE: &str = "recovery-pause-share-permille";
 pub const PAUSE_COUNT: &str = "recovery-pause-count";
@@ -298,6 +299,13 @@ pub const SETTINGS: &[Setting] = &[
         "MiB that each node keeps for itself, beyond the sixteenth of its memory (at least 512 MiB) that it always keeps",
     ),
     setting(
+        RESERVE_FAILOVER_CAPACITY,
+        0,
+        0,
+        1,
+        "1: a new VM waits if it would take the capacity that a failover needs",
+    ),
+    setting(
         DEDICATED_NETWORK_NODES,
         0,
         0,
@@ -434,6 +442,7 @@ pub fn level(name: &str) -> u32 {
         FREE_SIZES | BILL_VCPU | BILL_MEMORY | IMPORT_PRIVATE_URLS => level::EVERYDAY,
         ALERT_WAIT | ALERT_RESOLVE | REBALANCE_AFTER => level::UNATTENDED,
         OFFSITE_POINT | OFFSITE_BEHIND | OFFSITE_DRILL | OFFSITE_DRILL_GIB => level::OFFSITE,
+        RESERVE_FAILOVER_CAPACITY => level::FORECASTS,
         COPY_REPAIR => level::BASIS,
         CONNECTION_LIMIT => level::APPLIED,
         COMPRESS_BACKUPS => level::SIZES,

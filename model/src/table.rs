@@ -4,6 +4,7 @@ use std::{
     borrow::Borrow,
     collections::{BTreeMap, BTreeSet, btree_map},
     ops::RangeBounds,
+    sync::Arc,
 };
 
 use serde::{Serialize, de::DeserializeOwned};
@@ -25,8 +26,8 @@ pub struct RowChange {
 #[derive(Clone, Debug)]
 pub struct Table<K, V> {
     number: u8,
-    /// Rows are boxed because ids rise, which leaves the nodes of the tree half empty.
-    rows: BTreeMap<K, Box<Held<V>>>,
+    /// Rows are on the heap because ids rise, which leaves the nodes of the tree half empty. A clone shares them until it changes one.
+    rows: BTreeMap<K, Arc<Held<V>>>,
     /// Keys that changed since the last `note`, in the order in which they changed.
     fresh: Vec<K>,
     /// Keys that changed since the last `drain`, and that `note` has shown.
@@ -87,14 +88,14 @@ impl<K: Ord + Serialize, V> Table<K, V> {
         Rows(self.rows.range(range))
     }
 
-    fn all(&self) -> &BTreeMap<K, Box<Held<V>>> {
+    fn all(&self) -> &BTreeMap<K, Arc<Held<V>>> {
         basis::note(|| Read::Table(self.number));
         &self.rows
     }
 }
 
 /// Iterates over a range of a table.
-pub(crate) struct Rows<'a, K, V>(btree_map::Range<'a, K, Box<Held<V>>>);
+pub(crate) struct Rows<'a, K, V>(btree_map::Range<'a, K, Arc<Held<V>>>);
 
 impl<'a, K, V> Iterator for Rows<'a, K, V> {
     type Item = (&'a K, &'a V);
@@ -110,7 +111,7 @@ impl<K, V> DoubleEndedIterator for Rows<'_, K, V> {
     }
 }
 
-impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOwned> Table<K, V> {
+impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Clone + Serialize + DeserializeOwned> Table<K, V> {
     pub(crate) fn new(number: u8) -> Self {
         Self {
             number,
@@ -129,7 +130,9 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
 
     fn note_before(&mut self, key: &K) {
         if let Some(encode) = self.kept {
-            self.before.entry(key.clone()).or_insert_with(|| self.rows.get_mut(key).map(|held| encode(&mut held.row)));
+            self.before
+                .entry(key.clone())
+                .or_insert_with(|| self.rows.get_mut(key).map(|held| encode(&mut Arc::make_mut(held).row)));
         }
     }
 
@@ -138,7 +141,7 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
     pub(crate) fn take_before(&mut self, rows: &mut Vec<Before>) {
         let Some(kept) = self.kept.filter(|_| !self.before.is_empty()) else { return };
         while let Some((key, before)) = self.before.pop_first() {
-            if self.rows.get_mut(&key).map(|held| kept(&mut held.row)) != before {
+            if self.rows.get_mut(&key).map(|held| kept(&mut Arc::make_mut(held).row)) != before {
                 rows.push((self.number, encode(&key), before));
             }
         }
@@ -148,9 +151,9 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
         self.note_before(&key);
         self.fresh.push(key.clone());
         match self.rows.get_mut(&key) {
-            Some(held) => Some(std::mem::replace(&mut held.row, row)),
+            Some(held) => Some(std::mem::replace(&mut Arc::make_mut(held).row, row)),
             None => {
-                self.rows.insert(key, Box::new(Held { row, hash: 0 }));
+                self.rows.insert(key, Arc::new(Held { row, hash: 0 }));
                 None
             }
         }
@@ -166,7 +169,7 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
     pub(crate) fn update_unkept<T>(&mut self, key: &K, change: impl FnOnce(&mut V) -> T) -> Option<T> {
         let held = self.rows.get_mut(key)?;
         self.fresh.push(key.clone());
-        Some(change(&mut held.row))
+        Some(change(&mut Arc::make_mut(held).row))
     }
 
     /// Removes a row. Its hash is subtracted from `state_hash` at once, because the table cannot keep it for later.
@@ -176,7 +179,7 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
         *state_hash = state_hash.wrapping_sub(held.hash);
         self.fresh.push(key.clone());
         self.removed.push(key.clone());
-        Some(held.row)
+        Some(Arc::unwrap_or_clone(held).row)
     }
 
     /// Calls `show` for each row that was removed since the last call, and is still gone.
@@ -215,7 +218,7 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
                 let row = encode(&held.row);
                 let hash = row_hash(self.number, &encoded_key, &hashed_form(&held.row, &row));
                 *state_hash = state_hash.wrapping_sub(held.hash).wrapping_add(hash);
-                held.hash = hash;
+                Arc::make_mut(held).hash = hash;
                 row
             });
             changes.push(RowChange { table: self.number, key: encoded_key, row });
@@ -232,6 +235,11 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
             Some(key) => key.ok().and_then(|key| Some(hash(&key, self.rows.get(&key)?))).unwrap_or(0),
             None => self.rows.iter().fold(0, |sum, (key, held)| sum.wrapping_add(hash(key, held))),
         }
+    }
+
+    /// Returns the hash of all rows as of the last `drain`.
+    pub(crate) fn stored_hash(&self) -> u128 {
+        self.rows.values().fold(0, |sum, held| sum.wrapping_add(held.hash))
     }
 
     /// Every row as it goes to disk.
@@ -252,7 +260,7 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
         let decoded: V = decode(row).map_err(refuse)?;
         let hash = row_hash(self.number, key, &hashed_form(&decoded, row));
         *state_hash = state_hash.wrapping_add(hash);
-        let held = self.rows.entry(decoded_key).insert_entry(Box::new(Held { row: decoded, hash }));
+        let held = self.rows.entry(decoded_key).insert_entry(Arc::new(Held { row: decoded, hash }));
         Ok(&held.into_mut().row)
     }
 }

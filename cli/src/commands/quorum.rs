@@ -36,6 +36,7 @@ pub mod receiver;
 pub mod setting;
 #[cfg(all(feature = "controller", feature = "agent"))]
 pub mod setup;
+pub mod status;
 
 mod backup;
 pub(super) mod endpoints;

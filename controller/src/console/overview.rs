@@ -1,10 +1,10 @@
-//! The start page: what needs attention, the hosts' capacity, and a tenant's quota. It works without a majority of the controllers.
+//! The start page: what a server's loss would cost, what needs attention, the hosts' capacity, and a tenant's quota. It works without a majority of the controllers.
 
 use api::{calls, error::ApiError, proto, size_text, status::HealthState};
 use maud::{Markup, html};
 
 use super::{
-    Page, Visit, capacity, links,
+    Page, Visit, capacity, forecast, links,
     widget::{count, health, place_of, share},
 };
 
@@ -13,11 +13,14 @@ const MOST_HOSTS: usize = 10_000;
 
 pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, ApiError> {
     // The calls run concurrently, because each waits for any unresponsive controller.
-    let (found, leader, hosts) =
-        tokio::join!(visit.read(calls::ListAlerts, visit.listing()), leader(visit), hosts(visit));
+    let (found, status, hosts) =
+        tokio::join!(visit.read(calls::ListAlerts, visit.listing()), forecast::status(visit), hosts(visit));
+    let status = status?;
+    let leader = Some(super::widget::or(&status.leader, "none"));
     let found: proto::ListAlertsReply = found?;
     let (hosts, machines) = (hosts?, super::counts::of_machines(visit).await?);
     let body = html! {
+        (forecast::section(visit, &status))
         dl.cards { @for (word, title) in [("running", "Running machines"), ("stopped", "Stopped"), ("pending", "Pending"), ("failed", "Failed"), ("lost", "Lost")] {
             div { dt { (title) } dd { a href=(visit.link(&format!("/vms?status={word}"))) { (machines(word)) span.unseen { " " (word) } } } }
         } }
@@ -26,7 +29,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, ApiError> {
         @for found in &found.alerts { (alert(visit, found)) }
         @if visit.is_operator() && !found.has_receiver { p { "No alert reaches a person. " a href=(visit.link("/notifications")) { "Add a receiver" } "." } }
         @if found.more > 0 { p { "And " (found.more) " more." } }
-        @if let Some(hosts) = &hosts { (capacity::section(visit, hosts, leader.as_deref()).await) }
+        @if let Some(hosts) = &hosts { (capacity::section(visit, hosts, leader).await) }
         @if let Some(tenant) = visit.tenants.iter().find(|row| visit.tenant() == Some(&row.name)) { (quota(tenant)) }
         @if hosts.is_none() { (capacity::heaviest(visit).await) }
         @if visit.tenants.is_empty() {
@@ -36,7 +39,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, ApiError> {
     Ok(Page::new("Overview", body)
         .beside(super::vms::new_button(visit))
         .watching("node tenant controller")
-        .command("alert list"))
+        .command("status"))
 }
 
 fn quota(tenant: &proto::Tenant) -> Markup {
@@ -68,15 +71,6 @@ async fn hosts(visit: &Visit<'_>) -> Result<Option<Vec<proto::Node>>, ApiError> 
     Ok(Some(visit.rows(calls::ListNodes, MOST_HOSTS, ask, split).await?.0))
 }
 
-/// Returns the leader's name, if the user may see the quorum.
-async fn leader(visit: &Visit<'_>) -> Option<String> {
-    if !visit.sees_all() {
-        return None;
-    }
-    let quorum = visit.read(calls::QuorumStatus, proto::QuorumStatusRequest {}).await.ok()?;
-    Some(quorum.controllers.into_iter().find(|row| row.role == "leader").map_or_else(|| "none".into(), |row| row.name))
-}
-
 fn alert(visit: &Visit, alert: &proto::Alert) -> Markup {
     let place = match place_of(&alert.id) {
         Some(_) if alert.id.starts_with("img-") && alert.kind.starts_with("backup") => "/backups".into(),
@@ -84,6 +78,7 @@ fn alert(visit: &Visit, alert: &proto::Alert) -> Markup {
         None => {
             let pages = [
                 ("offsite", "/offsite"),
+                ("failover", "/"),
                 ("receiver", "/notifications"),
                 ("recovery", "/recovery"),
                 ("run", "/node-runs"),

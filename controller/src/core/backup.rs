@@ -1,4 +1,4 @@
-//! Copies the whole state for a quorum backup or a restore point.
+//! Copies the whole state, for a quorum backup, a restore point, a check or a forecast.
 
 use std::sync::Arc;
 
@@ -10,19 +10,24 @@ use model::{State, invariant, table::RowChange};
 
 use super::Core;
 
+/// Builds the state from a snapshot of the tables on disk, without the state's lock. Call it on a thread that may block.
+pub(crate) fn copy_of_tables(tables: &storage::state::StateStore) -> Result<(State, u64), ApiError> {
+    let copy = tables.frozen(|frozen| frozen.state());
+    copy.map_err(|error| ErrorCode::Damaged.error(format!("the state on disk cannot be read: {error}")))
+}
+
 impl Core {
     /// Returns the state at one index, verified, and the rows that stay on disk.
     pub async fn copy_state(self: &Arc<Self>) -> Result<(Header, State, Vec<RowChange>), ApiError> {
         let (core, term) = (self.clone(), self.replica.leadership().term);
         let copy = move || {
             let made_at = core.replica.now();
-            let (mut state, index) = core.replica.read_indexed(|state, index| (state.clone(), index));
-            state.drain_changes();
+            // The tables get an entry a moment after the memory does.
+            tokio::runtime::Handle::current().block_on(core.applied(core.replica.read_indexed(|_, index| index)))?;
+            let (state, index) = copy_of_tables(core.replica.tables())?;
             invariant::check(&state)
                 .map_err(|broken| ErrorCode::Failed.error(format!("the state is not sound: {broken}")))?;
-            // Waits for the archive to reach the state's index. A newer archive is harmless, because rows that the state does not
-            // refer to are not read.
-            tokio::runtime::Handle::current().block_on(core.applied(index))?;
+            // A newer archive is harmless, because rows that the state does not refer to are not read.
             let archive = core.replica.tables().archive().map_err(|error| ApiError::internal(error.to_string()))?;
             let header = Header {
                 cluster: state.cluster().id.clone(),

@@ -10,6 +10,7 @@ use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use model::{
     Node, NodeId, NodeState, State, StoragePoolId,
     downtime::{CephAnswer, Findings, Voter},
+    forecast::{CephHost, CephLayout},
     level,
 };
 use raft::{MemberStatus, Role};
@@ -28,6 +29,32 @@ const NEXT_AFTER: Duration = Duration::from_secs(4);
 const CEPH_PATIENCE: Duration = Duration::from_secs(20);
 const STEP_PATIENCE: Duration = Duration::from_secs(8);
 
+pub(crate) fn voters_of(members: &[MemberStatus]) -> Vec<Voter> {
+    let newest = members.iter().filter_map(|it| it.applied).max().unwrap_or(0);
+    let voter = |it: &MemberStatus| Voter {
+        id: it.id,
+        up_millis: it.up.map(|up| up.as_millis() as u64),
+        is_caught_up: it.up.is_some()
+            && it.findings.stalled_seconds.is_none()
+            && it.findings.vitals.as_ref().is_none_or(|it| it.disk.stores_writes())
+            && it.applied.is_some_and(|at| at + LAG >= newest),
+    };
+    members.iter().filter(|it| it.role != Role::Learner).map(voter).collect()
+}
+
+fn report_of(proto::CephReport { host_loss_risk, warnings, errors, layout }: proto::CephReport) -> model::CephReport {
+    let proto::CephLayout { hosts, spare_hosts, is_degraded } = layout.unwrap_or_default();
+    let host = |proto::CephHost { name, monitors, monitors_up, osds, osds_up }| CephHost {
+        name,
+        monitors,
+        monitors_up,
+        osds,
+        osds_up,
+    };
+    let layout = CephLayout { hosts: hosts.into_iter().map(host).collect(), spare_hosts, is_degraded };
+    model::CephReport { host_loss_risk, warnings, errors, layout }
+}
+
 impl Core {
     /// Asks the quorum, and with `node` each Ceph about that host.
     pub async fn findings(&self, node: Option<NodeId>) -> Findings {
@@ -39,17 +66,7 @@ impl Core {
         // A pool that is only being set up holds no host back.
         let is_used = |pool| self.replica.read(|state| state.volumes().values().any(|it| it.pool == pool));
         pools.retain(|(pool, answer)| answer.is_ok() || is_used(*pool));
-        let members = self.replica.survey().await.members;
-        let newest = members.iter().filter_map(|it| it.applied).max().unwrap_or(0);
-        let voter = |it: &MemberStatus| Voter {
-            id: it.id,
-            up_millis: it.up.map(|up| up.as_millis() as u64),
-            is_caught_up: it.up.is_some()
-                && it.findings.stalled_seconds.is_none()
-                && it.findings.vitals.as_ref().is_none_or(|it| it.disk.stores_writes())
-                && it.applied.is_some_and(|at| at + LAG >= newest),
-        };
-        Findings { voters: members.iter().filter(|it| it.role != Role::Learner).map(voter).collect(), pools }
+        Findings { voters: voters_of(&self.replica.survey().await.members), pools }
     }
 
     pub async fn ask_ceph(
@@ -60,12 +77,7 @@ impl Core {
     ) -> Result<CephAnswer, String> {
         let proto::AskCephReply { degraded, has_daemons, refusal, takes_noout, report, .. } =
             self.relay_to_ceph(pool, about, proto::AskCephRequest { noout, ..Default::default() }).await?;
-        let report = report.map(|proto::CephReport { host_loss_risk, warnings, errors }| model::CephReport {
-            host_loss_risk,
-            warnings,
-            errors,
-        });
-        Ok(CephAnswer { degraded, has_daemons, refusal, takes_noout, report })
+        Ok(CephAnswer { degraded, has_daemons, refusal, takes_noout, report: report.map(report_of) })
     }
 
     /// Asks through hosts that reach the pool, first through the one that it is about.
@@ -79,10 +91,7 @@ impl Core {
             let others = state.nodes().values().filter(|it| Some(it.id) != about);
             let all = about.and_then(|it| state.nodes().get(&it)).into_iter().chain(others);
             let reach = all.filter(|it| it.state == NodeState::Up && state.reaches(it.id, pool));
-            let name = |node| state.surveys().get(&node)?.offer.machine.split_once('/').map(|it| it.0.to_owned());
-            let host = about
-                .and_then(|it| name(it).or_else(|| Some(state.nodes().get(&it)?.name.clone())))
-                .unwrap_or_default();
+            let host = about.and_then(|it| state.nodes().get(&it)).map(|it| state.host_name_of(it)).unwrap_or_default();
             (
                 reach.take(ASKED).map(Target::from).collect::<Vec<_>>(),
                 proto::AskCephRequest { pool: state.pool_name(pool), host, ..question },

@@ -35,7 +35,10 @@ const PRESENT: &[(&[&str], &str)] = &[
     (&["ListDeletedVms"], "this is a list of past deletions already"),
     (&["GetBill", "ListBills"], "a bill has a period of its own"),
     (&["ListAudit", "GetVmHistory"], "this is a list of past changes already"),
-    (&["ExplainVm", "GetDrain", "SuggestMoves"], "the answer depends on the load of hosts, which has no history"),
+    (
+        &["ExplainVm", "GetDrain", "SuggestMoves", "GetStatus", "GetRecoveryPlan"],
+        "the answer depends on the load of hosts, which has no history",
+    ),
     (&["GetGuest", "ListSetAside"], "only the host knows this, and only as it is now"),
     (&["QuorumStatus", "QuorumCheck", "GetAuthority", "ListAlerts"], "the controllers are asked how they are now"),
     (

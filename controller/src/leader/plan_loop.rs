@@ -46,6 +46,7 @@ pub(crate) async fn lead(core: Arc<Core>) {
             () = watch(&core, term) => {}
             () = work(&core, term) => {}
             () = mend(&core, term) => {}
+            () = super::admission::run(&core, term) => {}
             () = ask_ages(&core) => {}
             () = membership::run(&core) => {}
             () = fitness::resign_when_clock_drifts(&core, &mut stepped_aside) => {}
@@ -127,7 +128,7 @@ async fn plan_on(
 }
 
 /// Returns false when the quorum did not commit the command; the next round plans anew.
-async fn propose(core: &Core, term: u64, command: Command) -> bool {
+pub(super) async fn propose(core: &Core, term: u64, command: Command) -> bool {
     if core.replica.rollback().proof().is_some() {
         return false;
     }

@@ -405,6 +405,8 @@ calls! { |it, call|
     DeleteSetAside => it.set_aside_delete(call).await;
 
     PauseRecovery => it.recovery_pause(call).await;
+    GetStatus => it.status_get(call).await;
+    GetRecoveryPlan => it.recovery_plan_get(call).await;
     GetRecovery => it.recovery_get(call).await;
     EndRebuilding => it.rebuilding_end(call).await;
     RemoveNode => async {

@@ -21,6 +21,7 @@ pub(super) mod node_run;
 pub(super) mod operator;
 pub(super) mod receiver;
 pub(super) mod silence;
+pub(crate) mod status;
 
 /// Pieces of a backup that are buffered for the network.
 const PIECES_AHEAD: usize = 4;

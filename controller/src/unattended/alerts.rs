@@ -61,7 +61,15 @@ pub(super) async fn measure_free_space(core: Arc<Core>) {
     }
 }
 
-/// Does what `quorum check` does. It holds the log up, so the leader leaves it to the others.
+/// Checks a copy of the state on disk. The indexes in memory are compared with the copy's if no entry has come meanwhile.
+fn check(core: &Core) -> Result<(), String> {
+    let (copy, index) = crate::core::backup::copy_of_tables(core.replica.tables()).map_err(|error| error.message)?;
+    model::invariant::check(&copy)?;
+    let differ = core.replica.read_indexed(|state, at| at == index && !state.has_indexes_of(&copy));
+    if differ { Err("the indexes in memory differ from the rows".into()) } else { Ok(()) }
+}
+
+/// The leader leaves the check to the others.
 pub(super) async fn check_daily(core: Arc<Core>) {
     loop {
         sleep(CHECK_EVERY).await;
@@ -69,8 +77,7 @@ pub(super) async fn check_daily(core: Arc<Core>) {
             continue;
         }
         let checker = core.clone();
-        if let Ok(Err(rule)) = tokio::task::spawn_blocking(move || checker.replica.read(model::invariant::check)).await
-        {
+        if let Ok(Err(rule)) = tokio::task::spawn_blocking(move || check(&checker)).await {
             let remedy =
                 model::Reason::verbatim("Run 'trefoil quorum backup', and report what 'trefoil quorum check' prints.");
             let notice = Notice {

@@ -36,7 +36,7 @@ pub fn of_pool(state: &State, pool: &StoragePool) -> Health {
 
 /// Judges what Ceph says of itself.
 fn of_ceph(pool: &StoragePool) -> Health {
-    let CephReport { host_loss_risk, warnings, errors } = &pool.report;
+    let CephReport { host_loss_risk, warnings, errors, .. } = &pool.report;
     let trouble = |kind, what: String, remedy: &str| {
         let sentence = format!("Storage pool {}: {what}.", pool.name);
         Health::new(Grade::Degraded, what).remedy(remedy).alert(kind, pool.id, sentence)

@@ -54,6 +54,7 @@ pub struct CephReport {
     /// The codes of the health checks that are neither harmless nor muted.
     pub warnings: Vec<String>,
     pub errors: Vec<String>,
+    pub layout: crate::forecast::CephLayout,
 }
 
 impl StoragePool {

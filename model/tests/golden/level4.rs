@@ -25,7 +25,22 @@ pub fn entries() -> Vec<Entry> {
         Command::Upkeep(UpkeepCommand::NoteCeph {
             pool: StoragePoolId(1),
             degraded: String::new(),
-            report: Some(CephReport { host_loss_risk: name(), warnings: vec![name()], errors: vec![name()] }),
+            report: Some(CephReport {
+                host_loss_risk: name(),
+                warnings: vec![name()],
+                errors: vec![name()],
+                layout: model::forecast::CephLayout {
+                    hosts: vec![model::forecast::CephHost {
+                        name: name(),
+                        monitors: 1,
+                        monitors_up: 2,
+                        osds: 3,
+                        osds_up: 4,
+                    }],
+                    spare_hosts: 5,
+                    is_degraded: true,
+                },
+            }),
         }),
         Command::Volume(VolumeCommand::Move { volume: VolumeId(1), pool: StoragePoolId(1) }),
         Command::Cloud(CloudCommand::Note { operation: Operation::FetchCephKeys { with_admin_key: true } }),

@@ -8,8 +8,8 @@ use model::{
 };
 use rocksdb::{Direction, IteratorMode, WriteBatch, WriteOptions};
 
-use super::{StateStore, Tables};
-use crate::failure::StorageError;
+use super::{APPLIED, HASH, StateStore, Tables};
+use crate::{failure::StorageError, record::Position};
 
 const PREFIX: &[u8] = b"undo";
 
@@ -69,6 +69,33 @@ impl Frozen<'_> {
     pub fn row(&self, table: u8, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
         let row = self.view.get_cf(self.tables.rows_family(), [&[table], key].concat());
         row.map_err(StorageError::database(&self.tables.path))
+    }
+
+    /// Builds a copy of the state, and returns it with its log index.
+    ///
+    /// # Errors
+    /// When the disk fails, or the rows are not of the hash that was stored with them.
+    pub fn state(&self) -> Result<(State, u64), StorageError> {
+        let failure = || StorageError::database(&self.tables.path);
+        let Some(applied) = self.meta::<Position>(APPLIED)? else { return Ok((State::default(), 0)) };
+        let mut failed = None;
+        let rows = self.view.iterator_cf(self.tables.rows_family(), IteratorMode::Start);
+        let rows = rows.map_while(|row| row.map_err(|error| failed = Some(error)).ok());
+        let rows = rows.filter_map(|(key, row)| Some((*key.first()?, key[1..].to_vec(), row.into_vec())));
+        let state = State::load(rows.take_while(|(table, ..)| *table != model::archive::TABLE));
+        failed.map_or(Ok(()), Err).map_err(failure())?;
+        let state = state.map_err(|error| StorageError::Rows(error.to_string()))?;
+        if Some(state.hash()) != self.meta(HASH)? {
+            return Err(StorageError::Rows("they are not of the hash that was stored with them".into()));
+        }
+        Ok((state, applied.index))
+    }
+
+    fn meta<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
+        let bytes =
+            self.view.get_cf(self.tables.meta_family(), key).map_err(StorageError::database(&self.tables.path))?;
+        let what = || format!("the state tables' '{}'", String::from_utf8_lossy(key));
+        bytes.map(|bytes| format::decode(&bytes).map_err(|error| StorageError::value(what(), error))).transpose()
     }
 
     /// Returns the state at `at`, with the log index of its last change. If the history does not reach back that far, the inner

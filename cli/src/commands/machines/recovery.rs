@@ -21,6 +21,9 @@ pub enum RecoveryCommand {
     /// Lists the machines that wait for a node or for a retry
     #[command(after_help = "Example:\n  trefoil recovery list --output json")]
     List,
+    /// Shows what the loss of some servers would do to each VM, and the remedy; changes nothing
+    #[command(after_help = "Examples:\n  trefoil recovery plan rack2\n  trefoil recovery plan --host-label zone-a")]
+    Plan(super::recovery_plan::PlanArgs),
     /// Pauses automatic recovery: machines of lost nodes stay where they are
     #[command(alias = "disarm", after_help = "Example:\n  trefoil recovery pause")]
     Pause,
@@ -34,6 +37,7 @@ pub enum RecoveryCommand {
 
 pub async fn run(command: RecoveryCommand, context: &Context) -> Result<(), ApiError> {
     let status = match command {
+        RecoveryCommand::Plan(args) => return super::recovery_plan::run(args, context).await,
         RecoveryCommand::Status | RecoveryCommand::List => {
             read!(context, get_recovery, RecoveryRequest { stale: context.stale })?
         }

@@ -116,7 +116,8 @@ enum Round {
     FirstIfPossible,
 }
 
-const WITHOUT_MAJORITY: [&str; 5] = ["GetCaller", "ListAlerts", "ListCatalogue", "ListSetAside", "QuorumStatus"];
+const WITHOUT_MAJORITY: [&str; 6] =
+    ["GetCaller", "GetStatus", "ListAlerts", "ListCatalogue", "ListSetAside", "QuorumStatus"];
 
 impl Route {
     fn new(&(declared, run): &Handler<TakesOne>) -> Self {

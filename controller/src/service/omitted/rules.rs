@@ -356,6 +356,8 @@ fn hosts() -> Vec<Row> {
         ("SetSetting SetTextSetting", "value", Required),
         ("SetSetting SetTextSetting", "default_value about", Unused),
         ("SetSetting", "min max", Unused),
+        ("GetRecoveryPlan", "nodes", RequiredUnless("label")),
+        ("GetRecoveryPlan", "label", Means("only the named hosts")),
         ("CreateDeviceClass", "weight_milli", Means("free of charge")),
         ("SetDeviceClass", "weight_milli", Required),
         ("SetDeviceQuota", "units", Required),

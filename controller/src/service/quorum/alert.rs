@@ -13,7 +13,7 @@ use raft::{MemberStatus, QuorumStatus, Role};
 use tokio::time::timeout;
 
 use crate::{
-    core::Core,
+    core::{Core, caller::Caller, downtime::voters_of, forecast},
     service::{Service, call::Call, resolve},
 };
 
@@ -30,10 +30,21 @@ impl Service {
         call: Call<proto::ListRequest>,
     ) -> Result<proto::ListAlertsReply, ApiError> {
         let Call { caller, body, .. } = call;
-        let tenant = match body.tenant.as_str() {
-            "" if caller.sees_all() => None,
-            tenant => Some(self.core.replica.read(|state| resolve::tenant(state, &caller, tenant).map(|row| row.id))?),
-        };
+        self.alerts_of(&caller, self.tenant_or_all(&caller, &body.tenant)?).await
+    }
+
+    pub(super) fn tenant_or_all(&self, caller: &Caller, name: &str) -> Result<Option<TenantId>, ApiError> {
+        match name {
+            "" if caller.sees_all() => Ok(None),
+            name => self.core.replica.read(|state| resolve::tenant(state, caller, name).map(|row| Some(row.id))),
+        }
+    }
+
+    pub(super) async fn alerts_of(
+        &self,
+        caller: &Caller,
+        tenant: Option<TenantId>,
+    ) -> Result<proto::ListAlertsReply, ApiError> {
         if !self.core.replica.vitals().disk.stores_writes() && self.core.linearize_briefly().await.is_none() {
             let others = self.core.replica.vitals_of_voters().await.0;
             if others.iter().any(|(id, it)| it.leader == Some(*id) && it.disk.stores_writes()) {
@@ -80,7 +91,7 @@ impl Service {
 
 /// Returns the alerts about the quorum and the cloud as a whole, and the health of each controller. Queries the other controllers.
 pub(crate) async fn of_cloud(core: &Core) -> (Vec<Alert>, Vec<Health>) {
-    let Surveyed { survey, joined, .. } = survey(core).await;
+    let Surveyed { survey, joined, status } = survey(core).await;
     let members = survey.members.iter().map(|member| survey.of_member(member));
     let controllers: Vec<_> = members.chain(joined.into_iter().map(|(_, health)| health)).collect();
     let mut alerts = survey.alerts();
@@ -97,6 +108,7 @@ pub(crate) async fn of_cloud(core: &Core) -> (Vec<Alert>, Vec<Health>) {
     }
     alerts.extend(controllers.iter().flat_map(|health| health.alerts.clone()));
     alerts.extend(core.replica.read(alert::of_cloud));
+    alerts.extend(core.overview(voters_of(&status.members), forecast::CHEAP).await.and_then(|it| it.alert));
     (alerts, controllers)
 }
 

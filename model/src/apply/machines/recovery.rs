@@ -178,6 +178,10 @@ impl State {
 
     /// Discards the VM's disk. Call it only if [`Self::may_part_from_disk`] allows that.
     pub(in crate::apply) fn part_from_disk(&self, now: Timestamp, vm: &mut Vm) {
+        // A VM that has run since before feature level 3 has no start time, and must not be taken for a new one.
+        if vm.existed && !vm.never_ran && self.knows(crate::level::FORECASTS) {
+            vm.started_at.get_or_insert(vm.created_at);
+        }
         if self.has_only_volumes(vm) {
             vm.existed = false;
         } else if vm.existed {

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::{
     super::Result,
     health,
-    redundancy::Layout,
+    redundancy::{Layout, items},
     session::{Session, parse, silent},
 };
 
@@ -57,10 +57,6 @@ fn disk(osd: &Value, metadata: &Value, usage: &Value) -> CephDisk {
         size_bytes: field("bluestore_bdev_size").parse().unwrap_or_default(),
         used_bytes: usage.filter(|_| state == "up").and_then(|it| Some(it["kb_used"].as_u64()? << 10)),
     }
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
 
 fn text(value: &Value) -> String {

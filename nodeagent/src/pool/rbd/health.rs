@@ -1,6 +1,6 @@
 //! Asks Ceph what it lacks, and whether the daemons of one host may stop.
 
-use api::proto::{AskCephReply, CephReport};
+use api::proto::{AskCephReply, CephLayout, CephReport};
 use serde_json::Value;
 
 use super::{
@@ -38,18 +38,21 @@ const HARMLESS: [&str; 15] = [
 
 pub fn ask(s: &Session, host: &str, noout: Option<bool>) -> Result<AskCephReply> {
     let questions = ["status", "node ls", "osd pool ls detail", "osd crush rule dump", "osd dump"];
-    let (answers, _) = s.batch(&questions[..if host.is_empty() { 4 } else { 5 }])?;
-    let [status, nodes, pools, rules, rest @ ..] = &answers[..] else { return Err(silent()) };
+    let (answers, _) = s.batch(&questions)?;
+    let [status, nodes, pools, rules, map] = &answers[..] else { return Err(silent()) };
     let layout = Layout { nodes, pools, rules };
     let risk_of_data = layout.risk_of_data(&s.pools());
     let mut reply = AskCephReply { degraded: lacks(status), ..Default::default() };
     if host.is_empty() {
         let host_loss_risk = risk_of_data.or_else(|| layout.risk_of_monitors()).unwrap_or_default();
         let [warnings, errors] = ["HEALTH_WARN", "HEALTH_ERR"].map(|severity| other_checks(status, severity));
-        reply.report = Some(CephReport { host_loss_risk, warnings, errors });
+        let is_degraded =
+            ["PG_DEGRADED", "PG_AVAILABILITY"].iter().any(|code| !status["health"]["checks"][code].is_null());
+        let hosts = layout.hosts(status, map, is_clean(status));
+        let layout = Some(CephLayout { hosts, spare_hosts: layout.spare_hosts(&s.pools()), is_degraded });
+        reply.report = Some(CephReport { host_loss_risk, warnings, errors, layout });
         return Ok(reply);
     }
-    let [map] = rest else { return Err(silent()) };
     let (monitors, osds) = (daemons(&nodes["mon"], host), daemons(&nodes["osd"], host));
     reply.has_daemons = !monitors.is_empty() || !osds.is_empty();
     let second = if osds.is_empty() { None } else { s.for_maintenance()? };

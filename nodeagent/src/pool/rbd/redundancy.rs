@@ -2,6 +2,9 @@
 //!
 //! Hosts are those that the daemons report, so a CRUSH map that calls one server three hosts does not deceive.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::proto::CephHost;
 use serde_json::Value;
 
 /// The answers to `node ls`, `osd pool ls detail` and `osd crush rule dump`.
@@ -27,12 +30,53 @@ impl Layout<'_> {
         (2 * (all - most) <= all).then(|| format!("one host has {most} of {all} monitors, so Ceph stops without it"))
     }
 
-    fn risk_of_pool(&self, pool: &Value) -> Option<String> {
-        let (size, min_size) = (pool["size"].as_u64()?, pool["min_size"].as_u64()?);
+    /// Returns how many hosts with OSDs these Ceph pools can lose, and still take writes.
+    pub fn spare_hosts(&self, names: &[String]) -> u32 {
+        let pools = items(self.pools).filter(|it| names.iter().any(|name| it["pool_name"] == **name));
+        let spare = |pool: &Value| {
+            let (placed, on_one_host) = self.copies(pool)?;
+            placed.saturating_sub(pool["min_size"].as_u64()?).checked_div(on_one_host)
+        };
+        pools.map(|pool| spare(pool).unwrap_or(0) as u32).min().unwrap_or(0)
+    }
+
+    /// Counts each host's daemons, by the answers to `status` and `osd dump`. A clean Ceph no longer needs an OSD that is down and out.
+    pub fn hosts(&self, status: &Value, osd_map: &Value, is_clean: bool) -> Vec<CephHost> {
+        let osds_with = |flag: &str| -> BTreeSet<_> {
+            items(&osd_map["osds"]).filter(|it| it[flag] == 1).map(|it| it["osd"].as_u64()).collect()
+        };
+        let (up, in_use) = (osds_with("up"), osds_with("in"));
+        let mut hosts: BTreeMap<&String, CephHost> = BTreeMap::new();
+        for kind in ["mon", "osd"] {
+            for (name, ids) in self.nodes[kind].as_object().into_iter().flatten() {
+                let host = hosts.entry(name).or_insert_with(|| CephHost { name: name.clone(), ..Default::default() });
+                for id in items(ids) {
+                    if kind == "mon" {
+                        host.monitors += 1;
+                        host.monitors_up += u32::from(items(&status["quorum_names"]).any(|it| it == id));
+                    } else {
+                        let is_up = up.contains(&id.as_u64());
+                        host.osds += u32::from(is_up || !is_clean || in_use.contains(&id.as_u64()));
+                        host.osds_up += u32::from(is_up);
+                    }
+                }
+            }
+        }
+        hosts.into_values().collect()
+    }
+
+    /// Returns how many copies the pool's rule finds a place for, and how many of them can be on one host.
+    fn copies(&self, pool: &Value) -> Option<(u64, u64)> {
+        let size = pool["size"].as_u64()?;
         let rule = self.rules.as_array()?.iter().find(|rule| rule["rule_id"] == pool["crush_rule"])?;
         let osds = self.daemons_by_host("osd");
         let on_one_host = most_on_one_host(rule).min(size).min(*osds.iter().max()?);
-        let placed = osds.iter().map(|count| on_one_host.min(*count)).sum::<u64>().min(size);
+        Some((osds.iter().map(|count| on_one_host.min(*count)).sum::<u64>().min(size), on_one_host))
+    }
+
+    fn risk_of_pool(&self, pool: &Value) -> Option<String> {
+        let (size, min_size) = (pool["size"].as_u64()?, pool["min_size"].as_u64()?);
+        let (placed, on_one_host) = self.copies(pool)?;
         match placed - on_one_host {
             _ if size == 1 => Some("Ceph keeps one copy (size 1), so one dead disk loses data".into()),
             0 => Some("all copies can be on one host, so its loss loses data".into()),
@@ -47,6 +91,10 @@ impl Layout<'_> {
         let hosts = self.nodes[kind].as_object().into_iter().flatten();
         hosts.filter_map(|(_, ids)| Some(ids.as_array()?.len() as u64)).collect()
     }
+}
+
+pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
 }
 
 /// Returns how many copies a CRUSH rule may put on one host. Each pass of the rule chooses without regard to the others.
@@ -89,7 +137,9 @@ mod tests {
             (0..).zip(osds).map(|(at, n)| (format!("h{at}"), json!(vec![0; *n]))).collect();
         let pools = json!([{ "pool_name": "rbd", "size": size, "min_size": min_size, "crush_rule": 7 }]);
         let layout = Layout { nodes: &json!({ "osd": hosts }), pools: &pools, rules: &rules };
-        layout.risk_of_data(&["rbd".into()]).unwrap_or_default()
+        let risk = layout.risk_of_data(&["rbd".into()]).unwrap_or_default();
+        assert_eq!(layout.spare_hosts(&["rbd".into()]) > 0, risk.is_empty(), "{risk}");
+        risk
     }
 
     #[test]

@@ -1,0 +1,194 @@
+//! Reads each VM's fate from a trial, and names the reason and the remedy.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use super::{DataLoss, Fate, Forecast, Obstacle, PoolForecast, Trial, Verdict, VmForecast, is_wanted_on};
+use crate::{
+    Image, NodeId, NodeState, Recovery, ReplicaState, Stage, State, Vm, Wanted, placement::Need, safety::Safety,
+};
+
+/// An obstacle with its reason and its remedy.
+type Explained = (Obstacle, String, String);
+
+const QUORUM_REMEDY: &str =
+    "run controllers on three servers, and bring back those that 'trefoil quorum status' misses";
+
+pub(super) fn of_lost_hosts(
+    state: &State,
+    trial: &Trial,
+    nodes: &BTreeSet<NodeId>,
+    shared: &Forecast,
+) -> Vec<VmForecast> {
+    let on_hosts = nodes.iter().flat_map(|node| state.vms_on_node(*node));
+    let vms: Vec<&Vm> = on_hosts.filter(|vm| !vm.ghost && vm.wanted != Wanted::Deleted).collect();
+    let mut all: Vec<VmForecast> = vms.iter().map(|vm| of_vm(state, trial, vm, nodes, shared)).collect();
+    add_remedies_for_capacity(trial, &mut all);
+    all.sort_by_key(|it| (it.fate, !it.is_stranded(), it.data_loss != DataLoss::SinceBackup, it.vm));
+    all
+}
+
+fn of_vm(state: &State, trial: &Trial, vm: &Vm, nodes: &BTreeSet<NodeId>, shared: &Forecast) -> VmForecast {
+    let after = &trial.state;
+    let explained = match trial.placed_outside(vm.id, nodes) {
+        _ if !is_wanted_on(vm) => None,
+        Some((placed, node)) => {
+            let Some(explained) = stopped_pool(state, vm, shared).or_else(|| missing_image(state, after, placed, node))
+            else {
+                return restarted(state, vm, placed, node);
+            };
+            Some(explained)
+        }
+        None => Some(why_it_stays(state, after, vm, shared)),
+    };
+    let is_local = !state.has_only_volumes(vm) || state.tying_volume(vm).is_some();
+    VmForecast {
+        has_local_data: is_local && vm.existed && !vm.disposable,
+        backup_at: after.vms().get(&vm.id).and_then(|vm| after.safe_at(vm)),
+        ..entry(state, vm, if explained.is_some() { Fate::StaysDown } else { Fate::Stopped }, explained)
+    }
+}
+
+fn restarted(state: &State, before: &Vm, after: &Vm, node: NodeId) -> VmForecast {
+    let loss = after.loss.filter(|_| before.existed && after.loss != before.loss);
+    let data_loss = match loss {
+        None => DataLoss::None,
+        Some(_) if before.disposable => DataLoss::Disposable,
+        Some(_) => DataLoss::SinceBackup,
+    };
+    // A VM that was restored from another's backup, and has none of its own, goes back to that one.
+    let base = state.images().get(&after.base()).map(crate::offsite::taken_at);
+    VmForecast {
+        destination: state.nodes().get(&node).map(|it| it.name.clone()).unwrap_or_default(),
+        backup_at: loss.and_then(|it| it.data_from.or(base)).filter(|_| data_loss == DataLoss::SinceBackup),
+        data_loss,
+        ..entry(state, before, Fate::Restarts, None)
+    }
+}
+
+fn why_it_stays(state: &State, after: &State, vm: &Vm, shared: &Forecast) -> Explained {
+    let name = &vm.name;
+    let row = after.vms().get(&vm.id).unwrap_or(vm);
+    let host = vm.placement.and_then(|it| after.nodes().get(&it.node));
+    if !vm.recovery.moves() {
+        let remedy = format!("trefoil vm recovery {name} available");
+        return (Obstacle::Policy, format!("its recovery policy is {}", vm.recovery), remedy);
+    }
+    if !shared.has_quorum() {
+        return (Obstacle::NoQuorum, quorum_reason(shared), QUORUM_REMEDY.into());
+    }
+    if let Some(why) = host.and_then(|it| after.cannot_be_judged(it).or_else(|| after.machines_stay(it))) {
+        return (Obstacle::Paused, why, "see 'trefoil recovery status'".into());
+    }
+    if row.placement.is_none() || after.awaits_other_host(row) {
+        return (Obstacle::NoHost, row.reason.to_string(), String::new());
+    }
+    if let Some(volume) = state.tying_volume(vm) {
+        let remedy = format!("move it to a Ceph pool with 'trefoil volume move {} POOL'", volume.name);
+        return (Obstacle::LocalVolume, format!("its volume {} is on that host", volume.name), remedy);
+    }
+    let remedy = match state.backups_of(vm.id).next_back().map(|it| state.safety(it)) {
+        Some(Safety::Copying(why)) => format!("wait for its backup: {why}"),
+        _ => format!(
+            "run 'trefoil backup create {name}', or put its disks into Ceph with 'trefoil vm move-disk {name} POOL'"
+        ),
+    };
+    (Obstacle::NoBackup, "its disk is on that host, and no other has a backup of it".into(), remedy)
+}
+
+/// Finds the pool that does not go on among those of the VM's volumes.
+fn stopped_pool(state: &State, vm: &Vm, shared: &Forecast) -> Option<Explained> {
+    let stops = |it: &&PoolForecast| it.verdict == Verdict::Stops;
+    let pool = shared.pools.iter().filter(stops).find(|it| state.volumes_of(vm.id).any(|row| row.pool == it.pool))?;
+    let remedy = format!("see 'trefoil storage-pool show {}'", pool.name);
+    Some((Obstacle::Storage, format!("storage pool {} stops", pool.name), remedy))
+}
+
+/// Finds an image that the new host needs, and could fetch from nowhere.
+fn missing_image(state: &State, after: &State, vm: &Vm, node: NodeId) -> Option<Explained> {
+    let has_root = state.root_volume(vm.id).is_some_and(|root| root.stage == Stage::Ready);
+    let base = (!has_root || !vm.disks.list.is_empty() && vm.restored_from.is_some()).then(|| vm.base());
+    // A host keeps the image of each of its VMs.
+    let is_cached = |image: &Image| {
+        let reads = |it: &Vm| {
+            it.media().any(|id| id == image.id) || it.base() == image.id && state.root_volume(it.id).is_none()
+        };
+        state.vms_on_node(node).any(|it| it.existed && reads(it))
+    };
+    let mut needed = vm.media().chain(base).filter_map(|id| after.images().get(&id));
+    let image = needed.find(|image| after.chain(image).any(|link| !has_live_copy(after, link)) && !is_cached(image))?;
+    let remedy = "raise the setting image-replicas, and import the image again".into();
+    Some((Obstacle::NoImage, format!("no other host has a copy of image {}", image.name), remedy))
+}
+
+pub(super) fn has_live_copy(state: &State, image: &Image) -> bool {
+    let is_alive = |node: &NodeId| state.nodes().get(node).is_some_and(|it| it.state != NodeState::Lost);
+    let mut holders = image.replicas.iter().filter(|(_, copy)| **copy == ReplicaState::Good);
+    holders.any(|(node, _)| is_alive(node))
+        || image.replicas.keys().any(|it| is_alive(it) && state.has_bytes_of(*it, image))
+}
+
+/// Names the host that is closest to taking each VM without a host, and what it lacks.
+fn add_remedies_for_capacity(trial: &Trial, all: &mut [VmForecast]) {
+    let after = &trial.state;
+    let mut waiting: Vec<_> = all.iter_mut().filter(|it| it.obstacle == Some(Obstacle::NoHost)).collect();
+    let row = |id| after.vms().get(&id).map(|vm| after.as_released(trial.now, vm).unwrap_or_else(|| vm.clone()));
+    let rows: Vec<Option<Vm>> = waiting.iter().map(|it| row(it.vm)).collect();
+    let mut remedies: BTreeMap<Need, String> = BTreeMap::new();
+    for (forecast, vm) in waiting.iter_mut().zip(&rows) {
+        let Some(need) = vm.as_ref().map(|vm| after.need(vm)) else { continue };
+        let find = || {
+            let others = after.nodes().values().filter(|it| !matches!(it.state, NodeState::Lost | NodeState::Joined));
+            let judged = others.map(|node| (node, after.failed_checks(node, need))).filter(|it| !it.1.is_empty());
+            match judged.min_by_key(|(node, failed)| (failed.len(), Reverse(after.free(node).memory_bytes))) {
+                Some((node, failed)) => {
+                    let steps: Vec<String> = failed.into_iter().map(|it| it.remedy).collect();
+                    format!("add a host, or for {}: {}", node.name, steps.join("; "))
+                }
+                None => "add a host".into(),
+            }
+        };
+        forecast.remedy.clone_from(remedies.entry(need).or_insert_with(find));
+    }
+}
+
+/// Lists the running VMs of the other hosts that freeze. It looks at them only if the quorum or a pool stops.
+pub(super) fn of_other_hosts(state: &State, nodes: &BTreeSet<NodeId>, shared: &Forecast) -> Vec<VmForecast> {
+    if shared.has_quorum() && shared.storage() != Some(Verdict::Stops) {
+        return Vec::new();
+    }
+    let others = state.nodes().values().filter(|it| !nodes.contains(&it.id) && it.state != NodeState::Lost);
+    let running =
+        others.flat_map(|node| state.vms_on_node(node.id)).filter(|vm| vm.wanted == Wanted::Running && !vm.ghost);
+    let judge = |vm: &Vm| {
+        let pauses = vm.recovery == Recovery::Exclusive && !shared.has_quorum();
+        let paused = pauses.then(|| (Obstacle::NoQuorum, quorum_reason(shared), QUORUM_REMEDY.into()));
+        Some(entry(state, vm, Fate::Freezes, Some(paused.or_else(|| stopped_pool(state, vm, shared))?)))
+    };
+    running.filter_map(judge).collect()
+}
+
+fn quorum_reason(shared: &Forecast) -> String {
+    format!("{} of {} controllers would be left, which is no quorum", shared.voters_left, shared.voters)
+}
+
+fn entry(state: &State, vm: &Vm, fate: Fate, explained: Option<Explained>) -> VmForecast {
+    let obstacle = explained.as_ref().map(|it| it.0);
+    let (reason, remedy) = explained.map(|it| (it.1, it.2)).unwrap_or_default();
+    VmForecast {
+        vm: vm.id,
+        tenant: vm.tenant,
+        tenant_name: state.customer(vm.tenant).cloned().unwrap_or_default(),
+        name: vm.name.clone(),
+        fate,
+        destination: String::new(),
+        data_loss: DataLoss::None,
+        backup_at: None,
+        has_local_data: false,
+        obstacle,
+        reason,
+        remedy,
+    }
+}

@@ -1,0 +1,148 @@
+//! The forecasts for each server and for the site, and the warning that follows from them.
+
+use std::collections::BTreeSet;
+
+use super::{DataLoss, Fate, Forecast, Forecaster, Verdict, VmForecast, is_wanted_on};
+use crate::{
+    Digest, NodeState, State, Timestamp, Wanted,
+    alert::Alert,
+    format::encode,
+    history::without_load,
+    offsite::{Cover, Sources},
+};
+
+/// The kind of the warning.
+pub const ALERT: &str = "failover-at-risk";
+/// Time after a run in which the warning stays as it was. Ceph's report is this old at most.
+const SETTLE_MILLIS: u64 = 30_000;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Overview {
+    /// One for each host that is not down already, the worst first. Each lists only that host's own VMs.
+    pub servers: Vec<Forecast>,
+    pub site: SiteLoss,
+}
+
+/// What a restore from the off-site store would bring back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SiteLoss {
+    pub has_restore_point: bool,
+    pub restored: usize,
+    pub lost: usize,
+    /// The time of the oldest data among the VMs that are restored.
+    pub oldest_data_at: Option<Timestamp>,
+}
+
+impl Forecaster<'_> {
+    pub fn overview(&self) -> Overview {
+        let hosts = self.state.nodes().values().filter(|it| !matches!(it.state, NodeState::Joined | NodeState::Lost));
+        let forecast = |id| {
+            let mut forecast = self.lose(&BTreeSet::from([id]));
+            forecast.vms.retain(|it| it.fate != Fate::Freezes);
+            forecast.vms.shrink_to_fit();
+            forecast
+        };
+        let mut servers: Vec<Forecast> = hosts.map(|node| forecast(node.id)).collect();
+        servers.sort_by_cached_key(|it| std::cmp::Reverse(it.severity()));
+        Overview { servers, site: site_loss(self.state) }
+    }
+}
+
+fn site_loss(state: &State) -> SiteLoss {
+    let has_restore_point = state.offsite().is_some_and(|store| store.point.is_some());
+    let (sources, mut site) = (Sources::after_a_fire(state), SiteLoss { has_restore_point, ..SiteLoss::default() });
+    for vm in state.vms().values().filter(|vm| is_wanted_on(vm) || !vm.ghost && vm.wanted == Wanted::Stopped) {
+        let volumes = state.volumes_in_backups(vm.id).map(|it| sources.of_volume(it.id).0);
+        let covers: Vec<Cover> = volumes.chain([sources.of_machine(vm)]).collect();
+        if !has_restore_point || covers.contains(&Cover::Nothing) {
+            site.lost += 1;
+            continue;
+        }
+        site.restored += 1;
+        let times = covers.iter().filter_map(|it| if let Cover::Backup(at) = it { Some(*at) } else { None });
+        site.oldest_data_at = times.chain(site.oldest_data_at).min();
+    }
+    site
+}
+
+impl Overview {
+    /// Answers in one sentence whether the cloud can lose a server.
+    pub fn summary(&self) -> String {
+        let Some(worst) = self.servers.first() else { return "No host is up.".into() };
+        let host = worst.nodes.first().map_or("", |it| &it.1);
+        let vms = |count: usize| format!("{count} VM{}", if count == 1 { "" } else { "s" });
+        let of_all = |wanted: fn(&VmForecast) -> bool| {
+            self.servers.iter().flat_map(|it| &it.vms).filter(|it| wanted(it)).count()
+        };
+        let (down, losing) =
+            (of_all(|it| it.fate == Fate::StaysDown), of_all(|it| it.data_loss == DataLoss::SinceBackup));
+        match (worst.storage(), worst.stranded().count()) {
+            _ if !worst.has_quorum() => format!("The cloud cannot lose {host}: its quorum would stop."),
+            (Some(Verdict::Stops), _) => format!("The cloud cannot lose {host}: its storage would stop."),
+            (_, count @ 1..) => format!("The cloud cannot lose {host}: {} could not restart elsewhere.", vms(count)),
+            _ if down > 0 => {
+                format!("The cloud can lose any one server, but {} would wait for the host to return.", vms(down))
+            }
+            (Some(Verdict::Unknown), _) => {
+                "All VMs would restart if a server failed, provided that Ceph outlasts it.".into()
+            }
+            _ if losing > 0 => {
+                format!("The cloud can lose any one server, but {} would go back to a backup.", vms(losing))
+            }
+            _ => "The cloud can lose any one server: all VMs would restart, and none would lose data.".into(),
+        }
+    }
+
+    /// Returns the warning, if a VM that is meant to move could not.
+    pub fn alert(&self) -> Option<Alert> {
+        let mut at_risk = self.servers.iter().filter(|it| it.stranded().next().is_some());
+        let worst = at_risk.next()?;
+        let (host, first) = (&worst.nodes.first()?.1, worst.stranded().next()?);
+        let more = match worst.stranded().count() - 1 {
+            0 => String::new(),
+            more => format!(" and {more} more"),
+        };
+        let others = match at_risk.count() {
+            0 => String::new(),
+            1 => " The loss of one other host would leave VMs down too.".into(),
+            count => format!(" The loss of any of {count} other hosts would leave VMs down too."),
+        };
+        let what = format!(
+            "If {host} fails, VM {}/{}{more} cannot restart elsewhere: {}.{others}",
+            first.tenant_name, first.name, first.reason
+        );
+        Some(Alert::new(ALERT, what, format!("'trefoil recovery plan {host}' has each VM's remedy.")))
+    }
+}
+
+impl State {
+    /// Returns whether hosts are being taken out and given back as planned. The warning then stays as it was, so that it does not
+    /// come and go with each host. A run that has failed, and a host that is overdue, do not count.
+    pub fn has_planned_downtime(&self, now: Timestamp) -> bool {
+        let is_recent = |at: Timestamp| now.millis_since(at) < SETTLE_MILLIS;
+        self.node_runs.values().any(|run| run.failure.is_empty() && run.ended_at.is_none_or(is_recent))
+            || self.nodes.iter().any(|(id, _)| self.is_down_as_planned(*id, now))
+    }
+
+    /// Returns the warning that the operators' receivers were last told.
+    pub fn told_failover_alert(&self) -> Option<Alert> {
+        let (_, told) = self.told_to(crate::OPERATORS).find(|(_, it)| it.kind == ALERT)?;
+        Some(Alert::new(ALERT, told.what.as_str(), told.remedy.as_str()))
+    }
+
+    /// Returns a digest of what forecasts read of hosts and of the cloud's row, without what changes in an idle cloud. Watchers hear
+    /// of all else that they read.
+    pub fn digest_for_forecasts(&self) -> Digest {
+        let mut bytes = encode(&(self.cluster().auto_recovery, self.quorum(), self.offsite()));
+        self.nodes.values().for_each(|node| bytes.extend(encode(&without_load(node))));
+        let small = [
+            self.surveys.stored_hash(),
+            self.pool_accesses.stored_hash(),
+            self.gateways.stored_hash(),
+            self.controller_nodes.stored_hash(),
+            self.device_units.stored_hash(),
+        ];
+        small.iter().for_each(|hash| bytes.extend(hash.to_le_bytes()));
+        Digest::of(&bytes)
+    }
+}
