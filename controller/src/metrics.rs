@@ -106,6 +106,8 @@ fn lock_holds(core: &Core, all: &mut Gauges) {
         totals.get_or_create(&vec![("mode", mode.into())]).inc_by(it.total.as_secs_f64());
     }
     all.0.register("state_lock_held_seconds", "Sum of all holds of the state's lock", totals);
+}
+
 /// Adds the forecasts. They are left out without a quorum.
 async fn failover(core: &Core, all: &mut Gauges) {
     let Some(latest) = core.overview(core.findings(None).await.voters, std::time::Duration::ZERO).await else { return };
