@@ -35,10 +35,12 @@ mod replies;
 mod routed;
 mod routers;
 mod rows;
+mod security_groups;
 mod surveys;
 mod targets;
 mod templates;
 mod vm_index;
+mod vm_order;
 mod vni;
 mod volumes;
 
@@ -437,15 +439,6 @@ impl State {
         self.wake_members(&shared);
     }
 
-    pub(crate) fn put_security_group(&mut self, row: SecurityGroup) {
-        self.wake_hosts_of(row.tenant);
-        self.put_owned(row);
-    }
-    pub(crate) fn remove_security_group(&mut self, id: SecurityGroupId) {
-        if let Some(row) = self.remove_owned::<SecurityGroup>(id) {
-            self.wake_hosts_of(row.tenant);
-        }
-    }
     pub(crate) fn put_balancer(&mut self, row: Balancer) {
         if let Some(old) = self.balancers.get(&row.id) {
             self.index.remove_balancer(old);
@@ -462,12 +455,6 @@ impl State {
             self.index.remove_balancer(&row);
             self.wake_members(&[row.network]);
         }
-    }
-
-    /// Wakes all hosts in the tenant's networks, because the firewall rules of its VMs may have changed.
-    fn wake_hosts_of(&mut self, tenant: TenantId) {
-        let networks: Vec<NetworkId> = self.owned::<Network>(tenant).map(|network| network.id).collect();
-        self.wake_members(&networks);
     }
 
     /// Stores a floating IP. The hosts of its previous VM and of its new VM get a new generation.

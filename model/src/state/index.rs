@@ -51,6 +51,8 @@ pub struct Index {
     pub(crate) vms_by_image: BTreeMap<ImageId, BTreeSet<VmId>>,
     /// VMs by the images of [`Vm::media`].
     pub(crate) vms_by_medium: BTreeMap<ImageId, BTreeSet<VmId>>,
+    /// VMs by the security groups that they name.
+    pub(crate) vms_by_security_group: BTreeMap<crate::SecurityGroupId, BTreeSet<VmId>>,
     pub(crate) shared_images: BTreeSet<ImageId>,
     pub(crate) backups_by_vm: BTreeMap<VmId, BTreeSet<ImageId>>,
     /// Increments by their parent backup.

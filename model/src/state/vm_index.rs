@@ -9,7 +9,9 @@ use crate::{Capacity, NodeId, Vm, assignment::delta::hash};
 /// Compares all that `add_holdings` reads.
 fn holds_the_same(one: &Vm, other: &Vm) -> bool {
     let plain = |vm: &Vm| (vm.tenant, vm.ghost, vm.backups.room(), vm.quota_size(), vm.image, vm.restored_from);
-    plain(one) == plain(other) && one.name == other.name && one.nics == other.nics && one.media().eq(other.media())
+    plain(one) == plain(other)
+        && (&one.name, &one.nics, &one.groups) == (&other.name, &other.nics, &other.groups)
+        && one.media().eq(other.media())
 }
 
 /// Compares all that `add_places` reads.
@@ -85,6 +87,9 @@ impl Index {
         for image in vm.media() {
             self.vms_by_medium.entry(image).or_default().insert(vm.id);
         }
+        for group in &vm.groups {
+            self.vms_by_security_group.entry(*group).or_default().insert(vm.id);
+        }
         for nic in &vm.nics {
             self.addresses.entry(nic.network).or_default().insert(nic.ip.into(), vm.id);
         }
@@ -101,6 +106,7 @@ impl Index {
             forget(&mut self.vms_by_image, image, vm.id);
         }
         vm.media().for_each(|image| forget(&mut self.vms_by_medium, image, vm.id));
+        vm.groups.iter().for_each(|group| forget(&mut self.vms_by_security_group, *group, vm.id));
         for nic in &vm.nics {
             if let Some(addresses) = self.addresses.get_mut(&nic.network) {
                 addresses.remove(&nic.ip.into());

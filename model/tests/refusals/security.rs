@@ -69,6 +69,25 @@ impl Cloud {
 }
 
 #[test]
+fn a_change_of_rules_wakes_only_the_hosts_of_its_group() {
+    let (mut cloud, ping) = (Cloud::new(), rule("icmp", Sender::Anyone));
+    let (used, unused) = (SecurityGroupId(1), SecurityGroupId(2));
+    assert_eq!(cloud.group("app", &[]), Ok(Reply::SecurityGroup(used)));
+    assert_eq!(cloud.group("spare", &[]), Ok(Reply::SecurityGroup(unused)));
+    let vm = cloud.neighbour(vec![used]);
+    let woken_by = |cloud: &mut Cloud, command| {
+        cloud.state.take_woken();
+        cloud.done(command);
+        cloud.state.take_woken()
+    };
+    assert_eq!(woken_by(&mut cloud, change(used, &[ping], &[])), BTreeSet::from([NodeId(2)]));
+    assert_eq!(woken_by(&mut cloud, change(unused, &[ping], &[])), BTreeSet::new());
+    cloud.done(Command::Vm(VmCommand::SetGroups { vm, groups: vec![unused] }));
+    assert_eq!(woken_by(&mut cloud, change(used, &[], &[ping])), BTreeSet::new());
+    assert_eq!(woken_by(&mut cloud, change(unused, &[], &[ping])), BTreeSet::from([NodeId(2)]));
+}
+
+#[test]
 fn a_machine_lets_in_what_its_groups_say_and_its_host_hears_of_each_change() {
     let mut cloud = Cloud::new();
     assert_eq!(cloud.enforced(NODE).0, [""; 0], "nothing by default");
