@@ -19,6 +19,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_stream::Stream;
 use tonic::metadata::{Ascii, MetadataValue};
 
+mod archived_spans;
 pub(crate) mod authority;
 pub(crate) mod backup;
 pub(crate) mod caller;
@@ -40,6 +41,7 @@ pub(crate) mod probe;
 pub(crate) mod series;
 pub(crate) mod transfer;
 pub(crate) mod url;
+pub(crate) mod use_ranking;
 pub(crate) mod wakeups;
 
 use authority::Authorities;
@@ -70,6 +72,8 @@ pub(crate) struct Core {
     /// The URL of the HTTP port, and whether the cloud's own authority has signed its certificate.
     pub http_url: std::sync::OnceLock<(String, bool)>,
     pub wakeups: Wakeups,
+    pub use_rankings: use_ranking::UseRankings,
+    pub archived_spans: archived_spans::ArchivedSpans,
     pub calls: durations::Calls,
     /// Limits how many sessions compute an assignment at once, so that a burst cannot starve other requests.
     pub turns: Semaphore,
@@ -174,6 +178,8 @@ impl Core {
             autoscaler: Default::default(),
             http_url: Default::default(),
             wakeups: Wakeups::default(),
+            use_rankings: Default::default(),
+            archived_spans: Default::default(),
             calls: Default::default(),
             turns: Semaphore::new(turns()),
             resumed: Semaphore::new(1),

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
-    ops::RangeInclusive,
+    ops::{Range, RangeInclusive},
 };
 
 use serde::{Deserialize, Serialize};
@@ -78,10 +78,17 @@ pub struct Account {
     to: Timestamp,
     prices: BTreeMap<Timestamp, u64>,
     lines: Vec<BillLine>,
+    /// The earlier lines of a long bill.
+    gathered: Gathered,
+    /// An amount that counts towards the total, and has no lines.
+    unlisted: u128,
     /// Numbers of the lines that are not read yet.
     left: RangeInclusive<u64>,
     opened_at: Timestamp,
 }
+
+/// Sums of lines, by resource, state and weight.
+type Gathered = BTreeMap<(Resource, String, u64, u64), BillLine>;
 
 /// Limits the lines of a bill. A longer one is summed up by resource, state and weight, because nobody reads it line by line.
 const MOST_LINES: usize = 20_000;
@@ -120,14 +127,28 @@ impl Account {
             to,
             prices,
             lines: Vec::new(),
+            gathered: Gathered::new(),
+            unlisted: 0,
             left: 0..=state.cluster().last_line,
             opened_at: state.now(),
         }
     }
 
-    /// Adds what these lines have of the account's period.
+    pub fn period(&self) -> Range<Timestamp> {
+        self.from..self.to
+    }
+
+    /// Adds an unrounded amount to the total, in place of its lines.
+    pub fn add_to_total(&mut self, exact: u128) {
+        self.unlisted = self.unlisted.saturating_add(exact);
+    }
+
+    /// Adds what these lines have of the account's period. A long bill is summed up as they come, so it never holds them all.
     pub fn add(&mut self, lines: Vec<BillLine>) {
         self.lines.extend(lines.into_iter().filter_map(|line| cut(line, self.from, self.to)));
+        if self.is_long() {
+            self.gather();
+        }
     }
 
     /// Reads the next lines of ended use, from the same state or a later one. Returns false when there are no more.
@@ -162,18 +183,32 @@ impl Account {
     }
 
     /// Computes the amounts and their total.
-    pub fn close(self) -> Bill {
-        let Self { from, to, prices, mut lines, .. } = self;
-        for line in lines.iter_mut().filter(|line| line.millis == 0) {
-            line.exact = exact(&prices, weight_nano(line.weight_milli, line.weight_rest), line.from, line.to);
+    pub fn close(mut self) -> Bill {
+        if self.is_long() {
+            self.gather();
+        }
+        self.compute_amounts();
+        let Self { from, to, mut lines, gathered, unlisted, .. } = self;
+        lines.extend(gathered.into_values());
+        lines.sort_by_key(|line| (line.resource, line.from));
+        let total_nano = sum(&lines).saturating_add(unlisted).saturating_add(EXACT_PER_NANO / 2) / EXACT_PER_NANO;
+        Bill { from, to, lines, total_nano }
+    }
+
+    fn is_long(&self) -> bool {
+        self.lines.len() > MOST_LINES || !self.gathered.is_empty()
+    }
+
+    fn compute_amounts(&mut self) {
+        for line in self.lines.iter_mut().filter(|line| line.millis == 0) {
+            line.exact = exact(&self.prices, weight_nano(line.weight_milli, line.weight_rest), line.from, line.to);
             line.millis = line.to.millis_since(line.from);
         }
-        if lines.len() > MOST_LINES {
-            lines = gathered(lines);
-        }
-        lines.sort_by_key(|line| (line.resource, line.from));
-        let total_nano = sum(&lines).saturating_add(EXACT_PER_NANO / 2) / EXACT_PER_NANO;
-        Bill { from, to, lines, total_nano }
+    }
+
+    fn gather(&mut self) {
+        self.compute_amounts();
+        gather(&mut self.gathered, std::mem::take(&mut self.lines));
     }
 }
 
@@ -183,8 +218,7 @@ pub fn sum(lines: &[BillLine]) -> u128 {
 }
 
 /// Sums up the lines that share resource, state and weight.
-fn gathered(lines: Vec<BillLine>) -> Vec<BillLine> {
-    let mut all: BTreeMap<(Resource, String, u64, u64), BillLine> = BTreeMap::new();
+fn gather(all: &mut Gathered, lines: Vec<BillLine>) {
     for line in lines {
         match all.entry((line.resource, line.status.clone(), line.weight_milli, line.weight_rest)) {
             Entry::Vacant(place) => drop(place.insert(line)),
@@ -197,7 +231,6 @@ fn gathered(lines: Vec<BillLine>) -> Vec<BillLine> {
             }
         }
     }
-    all.into_values().collect()
 }
 
 /// Returns the part of a line that lies in `from..to`.
@@ -277,6 +310,36 @@ mod tests {
     }
 
     #[test]
+    fn a_long_bill_never_holds_all_its_lines_and_is_the_same() {
+        let line = |at: u64| BillLine {
+            resource: Resource::Vm(VmId(at % 7)),
+            name: format!("name-{at}"),
+            status: "running".into(),
+            weight_milli: 1000 + at % 2,
+            weight_rest: 3,
+            from: Timestamp(10 * at),
+            to: Timestamp(10 * at + 9),
+            open: false,
+            exact: 0,
+            millis: 0,
+        };
+        let open = || Account {
+            prices: [(Timestamp(0), 7), (Timestamp(100_004), 11), (Timestamp(400_004), 13)].into(),
+            ..Account::empty(&State::default(), TenantId(1), Timestamp(15), Timestamp(499_985))
+        };
+        let lines: Vec<_> = (0..50_000).map(line).collect();
+        let (mut in_parts, mut whole) = (open(), open());
+        for part in lines.chunks(AT_ONCE) {
+            in_parts.add(part.to_vec());
+            assert!(in_parts.lines.len() + in_parts.gathered.len() <= MOST_LINES);
+        }
+        whole.lines = lines.into_iter().filter_map(|line| cut(line, whole.from, whole.to)).collect();
+        [&mut in_parts, &mut whole].into_iter().for_each(Account::cut_at_prices);
+        let bill = whole.close();
+        assert_eq!((bill.lines.len(), in_parts.close()), (14, bill));
+    }
+
+    #[test]
     fn uses_that_are_told_together_cost_what_they_cost_alone() {
         let line = |vm, status: &str, from, to| BillLine {
             resource: Resource::Vm(VmId(vm)),
@@ -296,8 +359,9 @@ mod tests {
             line(1, "running", 30, 35),
             line(2, "running", 0, 1),
         ];
-        let told = gathered(lines);
-        let seen: Vec<_> = told.iter().map(|line| (line.from.0, line.to.0, line.millis, line.exact)).collect();
+        let mut told = Gathered::new();
+        gather(&mut told, lines);
+        let seen: Vec<_> = told.values().map(|line| (line.from.0, line.to.0, line.millis, line.exact)).collect();
         assert_eq!(seen, [(0, 35, 15, 15), (10, 30, 20, 20), (0, 1, 1, 1)]);
     }
 }

@@ -1,6 +1,6 @@
 //! Filters, sorts and counts machines.
 
-use std::{collections::BTreeSet, ops::Bound};
+use std::ops::Bound;
 
 use api::{error::ApiError, proto};
 use model::{
@@ -13,24 +13,10 @@ use crate::{
     service::{Service, call::Call, page, resolve, view},
 };
 
+mod sorted;
+
 /// Each is compared with every machine, while the state is locked.
 const MAX_LABEL_FILTERS: usize = 50;
-
-/// Rows that are ranked while the state is locked once.
-const AT_ONCE: usize = 4096;
-
-/// A machine's place in a sorted list.
-type Rank<T> = (u64, T, VmId);
-type Key = for<'a> fn(&Filter, &'a State, &'a Vm) -> (u64, &'a str);
-
-const SORTS: [(&str, Key); 6] = [
-    ("created", |_, _, _| (0, "")),
-    ("name", |_, _, vm| (0, &vm.name)),
-    ("status", |_, _, vm| (vm.status() as u64, &vm.name)),
-    ("node", |_, state, vm| (0, vm.placement.and_then(|it| state.nodes().get(&it.node)).map_or("", |it| &it.name))),
-    ("cpu", |filter, _, vm| (filter.used(vm, Metric::Cpu).map_or(0, |it| it.saturating_add(1)), "")),
-    ("memory", |filter, _, vm| (filter.used(vm, Metric::Memory).unwrap_or(0), "")),
-];
 
 /// A request, with its names resolved.
 struct Filter<'a> {
@@ -181,51 +167,6 @@ impl<'a> Filter<'a> {
             None => self.core.replica.read(look),
         }
     }
-
-    /// Visits all candidates, and keeps only a page of them.
-    async fn sorted(&self, limit: usize) -> Result<(Vec<proto::Vm>, String), ApiError> {
-        let sort = &self.asked.sort;
-        let (word, falls) = sort.strip_prefix('-').map_or((sort.as_str(), false), |word| (word, true));
-        let unknown = || ApiError::must_be("sort", sort, format!("one of {}", SORTS.map(|it| it.0).join(", ")));
-        let key = SORTS.iter().find(|it| it.0.eq_ignore_ascii_case(word)).ok_or_else(unknown)?.1;
-        let wrong = || ApiError::invalid("after is not a cursor that a list gave").about("after");
-        let after = (!self.asked.after.is_empty()).then(|| cursor(&self.asked.after).ok_or_else(wrong)).transpose()?;
-        let order = |a: &Rank<&str>, b: &Rank<&str>| if falls { b.cmp(a) } else { a.cmp(b) };
-        let (mut best, mut from) = (BTreeSet::<Rank<String>>::new(), Some(VmId(0)));
-        while let Some(last) = from.take() {
-            self.read(|state| {
-                let mut ranks = Vec::with_capacity(AT_ONCE);
-                for vm in candidates(state, self.tenant, self.node, last).take(AT_ONCE) {
-                    from = Some(vm.id);
-                    if self.fits(state, vm) {
-                        let (number, text) = key(self, state, vm);
-                        ranks.push((number, text, vm.id));
-                    }
-                }
-                if let Some(after) = after {
-                    ranks.retain(|rank| order(&after, rank).is_lt());
-                }
-                if ranks.len() > limit {
-                    ranks.select_nth_unstable_by(limit, order);
-                }
-                best.extend(ranks.into_iter().take(limit + 1).map(|(number, text, id)| (number, text.into(), id)));
-            });
-            tokio::task::yield_now().await;
-        }
-        let best: Vec<_> = if falls { best.into_iter().rev().collect() } else { best.into_iter().collect() };
-        let next = best.get(limit).and(best.get(limit - 1)).map(|(number, text, id)| format!("{number}.{id}.{text}"));
-        let rows = self.read(|state| {
-            let rows = best.iter().take(limit).filter_map(|it| state.vms().get(&it.2));
-            self.shown(state, &rows.filter(|vm| self.fits(state, vm)).collect::<Vec<_>>())
-        });
-        Ok((rows, next.unwrap_or_default()))
-    }
-}
-
-fn cursor(text: &str) -> Option<Rank<&str>> {
-    let (number, rest) = text.split_once('.')?;
-    let (id, text) = rest.split_once('.')?;
-    Some((number.parse().ok()?, text, id.parse().ok()?))
 }
 
 fn has_address(state: &State, vm: &Vm, part: &str) -> bool {

@@ -19,12 +19,19 @@ use crate::{
     service::{Service, call::Call, page, resolve},
 };
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Detail {
+    Lines,
+    /// Only for the whole open period, whose archived sum the state has.
+    Total,
+}
+
 impl Service {
     pub(in crate::service) async fn bill_get(
         &self,
         call: Call<proto::GetBillRequest>,
     ) -> Result<proto::Bill, ApiError> {
-        self.bill_of(&call.caller, call.body).await
+        self.bill_of(&call.caller, call.body, Detail::Lines).await
     }
 
     pub(in crate::service) async fn bill_list(
@@ -51,7 +58,7 @@ impl Service {
         for tenant in ids {
             // Listing the tenants has asked the quorum already.
             let asked = proto::GetBillRequest { tenant, stale: stale || only.is_empty(), ..Default::default() };
-            match self.bill_of(&caller, asked).await {
+            match self.bill_of(&caller, asked, Detail::Total).await {
                 Ok(bill) => bills.push(proto::Bill { lines: Vec::new(), read_at: None, ..bill }),
                 Err(error) if error.is(ErrorCode::NotFound) && only.is_empty() => {}
                 Err(error) => return Err(error),
@@ -60,7 +67,12 @@ impl Service {
         Ok(proto::ListBillsReply { bills, next })
     }
 
-    async fn bill_of(&self, caller: &Caller, body: proto::GetBillRequest) -> Result<proto::Bill, ApiError> {
+    async fn bill_of(
+        &self,
+        caller: &Caller,
+        body: proto::GetBillRequest,
+        detail: Detail,
+    ) -> Result<proto::Bill, ApiError> {
         plausible_time("from_millis", body.from_millis)?;
         plausible_time("to_millis", body.to_millis)?;
         let to = if body.to_millis == 0 { Timestamp(u64::MAX) } else { Timestamp(body.to_millis) };
@@ -97,9 +109,13 @@ impl Service {
                 ErrorCode::Unavailable.error("an outage was taken out of the bill while it was read: ask again")
             );
         }
-        if let Some(archived) = archived.filter(|it| from < it.until) {
-            let read = move |core: &Core| with_archived(core, account, tenant, archived.parts);
-            account = self.on_disk(caller, read_at.index, read).await?;
+        match archived.filter(|it| from < it.until) {
+            Some(archived) if detail == Detail::Total => account.add_to_total(archived.exact),
+            Some(archived) => {
+                let read = move |core: &Core| with_archived(core, account, tenant, archived.parts);
+                account = self.on_disk(caller, read_at.index, read).await?;
+            }
+            None => {}
         }
         let close = move || {
             let bill = account.close();
@@ -137,8 +153,11 @@ pub(super) fn with_archived(
     parts: Range<u32>,
 ) -> Result<Account, ApiError> {
     let missing = || ErrorCode::Damaged.error(format!("archived use of {tenant} is missing on this controller"));
-    for part in parts {
-        account.add(core.archived(Key::Use { tenant, part })?.ok_or_else(missing)?);
+    let period = account.period();
+    for part in parts.filter(|part| core.archived_spans.may_overlap((tenant, *part), &period)) {
+        let lines: Vec<BillLine> = core.archived(Key::Use { tenant, part })?.ok_or_else(missing)?;
+        core.archived_spans.note((tenant, part), &lines);
+        account.add(lines);
     }
     Ok(account)
 }

@@ -258,6 +258,11 @@ mod tests {
         cloud.operator(Command::Invoice(InvoiceCommand::Archive { tenant, until: end })).await;
         assert!(cloud.core.replica.read(|state| state.lines().is_empty()));
         assert_eq!((&bill(middle).await, &bill(end).await), (&first, &whole));
+        // A list has the archived sum from the state, and a bill from the lines. Open use grows in between.
+        let total = |bill: &Value| bill["total_nano"].to_string().trim_matches('"').parse::<u64>().unwrap();
+        let before = total(&ask("GET /v1/bill?tenant=acme", json!({})).await);
+        let listed = total(&ask("GET /v1/bills?tenant=acme", json!({})).await["bills"][0]);
+        assert!((before..=total(&ask("GET /v1/bill?tenant=acme", json!({})).await)).contains(&listed));
         let rest = sum(&whole) - sum(&first);
         for (until, invoiced, open) in [(middle, sum(&first), rest), (end, rest, 0)] {
             let closed = ask("POST /v1/invoices", json!({ "tenant": "acme", "until_millis": until.0 })).await;
