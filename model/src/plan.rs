@@ -64,8 +64,12 @@ pub fn plan(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command
 
 /// Plans the commands that follow from heartbeats and their absence. Looks at every node and every load balancer.
 pub fn watch(state: &State, telemetry: &Telemetry) -> Vec<Command> {
-    let mut commands = silence(state, telemetry);
-    commands.extend(clocks(state, telemetry));
+    [silence(state, telemetry), review(state, telemetry)].concat()
+}
+
+/// Plans all of [`watch`] except [`silence`]. No lease depends on these commands.
+pub fn review(state: &State, telemetry: &Telemetry) -> Vec<Command> {
+    let mut commands = clocks(state, telemetry);
     commands.extend(sweep(state, telemetry));
     commands.extend(release_addresses(state, telemetry));
     commands.extend(invoice::due(state));
@@ -137,7 +141,7 @@ pub(crate) fn new_vms(
 
 /// Finds nodes whose state should change: they are silent, only their guard sends heartbeats, they are back, or their lease has
 /// expired.
-fn silence(state: &State, telemetry: &Telemetry) -> Vec<Command> {
+pub fn silence(state: &State, telemetry: &Telemetry) -> Vec<Command> {
     let limit = state.setting(setting::NODE_SILENCE).saturating_mul(1_000_000);
     let return_nanos = state.setting(setting::NODE_RETURN).saturating_mul(1_000_000);
     let rose_lately = telemetry.rose_lately(return_nanos);

@@ -23,6 +23,11 @@ const AT_ONCE: usize = 1024;
 /// Pause between two checks of the hosts, however busy or quiet the log is. A recovery starts at most this much after a lease's end.
 const WATCH: Duration = Duration::from_millis(100);
 
+/// The pause between two reviews of all hosts, load balancers, tenants and scaling groups is this many times the last one's work,
+/// from `WATCH` up to `MAX_REVIEW_PAUSE`.
+const REVIEW_IDLE: u32 = 100;
+const MAX_REVIEW_PAUSE: Duration = Duration::from_secs(1);
+
 /// Pause between two surveys of the voters' uptime. A voter that did not answer may have come back since.
 const AGES: Duration = Duration::from_secs(5);
 
@@ -69,13 +74,23 @@ async fn ask_ages(core: &Core) {
 
 /// Runs the planner for hosts, and for everything else that must not wait behind a burst of placements.
 async fn watch(core: &Core, term: u64) {
-    let mut watched = Instant::now() - WATCH;
+    let (mut watched, mut review_at) = (Instant::now() - WATCH, Instant::now());
     let look = |state: &State, telemetry: &Telemetry, now| {
         let mut commands = plan::press(state, telemetry, now);
         if watched.elapsed() >= WATCH {
             watched = Instant::now();
-            commands.extend(plan::watch(state, telemetry));
-            commands.extend(plan::tend(state, now));
+            let (silent, began) = (plan::silence(state, telemetry), Instant::now());
+            let (has_news, is_due) = (!silent.is_empty(), began >= review_at);
+            commands.extend(silent);
+            if is_due {
+                let found = [plan::review(state, telemetry), plan::tend(state, now)].concat();
+                review_at = began + (began.elapsed() * REVIEW_IDLE * u32::from(found.is_empty())).min(MAX_REVIEW_PAUSE);
+                commands.extend(found);
+            }
+            // Gateways and directors follow the states of hosts.
+            if has_news {
+                review_at = began;
+            }
         }
         commands
     };

@@ -5,13 +5,16 @@ use std::{sync::Arc, time::Duration};
 use model::{
     Actor, AlertCommand, Command, Notice, OPERATORS,
     alert::{self, Open, Tracker},
+    health::Nouns,
 };
 use tokio::time::{Instant, sleep};
 
 use crate::{
     core::Core,
-    service::quorum::alert::{each_health, of_cloud},
+    service::quorum::alert::{each_health_of, of_cloud},
 };
+
+mod resources;
 
 /// The pause between two looks is this many times the last one's work, within these limits.
 const IDLE: u32 = 100;
@@ -20,6 +23,7 @@ const CHECK_EVERY: Duration = Duration::from_hours(24);
 
 pub(super) async fn watch(core: Arc<Core>) {
     let (mut tracker, mut outage, mut pause) = (Tracker::default(), super::outage::Outage::open(&core), PAUSES.0);
+    let mut resources = resources::Resources::default();
     loop {
         sleep(pause).await;
         if core.replica.read(|state| state.receivers().is_empty()) {
@@ -31,7 +35,19 @@ pub(super) async fn watch(core: Arc<Core>) {
         }
         let began = Instant::now();
         of_cloud.into_iter().for_each(|alert| open.add(OPERATORS, alert));
-        each_health(&core, |_| None, |_, seen| open.see(seen)).await;
+        each_health_of(&core, is_infrastructure, |_| None, |_, seen| open.see(seen)).await;
+        // Only the leader sends the alerts of tenants' resources, so only it looks for them.
+        let (is_leader, mut refreshing) = (core.replica.is_leader(), Duration::ZERO);
+        if is_leader {
+            let is_other: fn(&Nouns) -> bool = |it| !is_infrastructure(it) && !resources::is_kept(it);
+            each_health_of(&core, is_other, |_| None, |_, seen| open.see(seen)).await;
+            let from = Instant::now();
+            resources.refresh(&core, open.keys()).await;
+            refreshing = from.elapsed();
+            resources.unwell().cloned().for_each(|seen| open.see(seen));
+        } else {
+            resources = Default::default();
+        }
         let now = core.replica.now();
         let commands = core.replica.read(|state| {
             for ((audience, _), _) in state.receivers().iter().filter(|(_, it)| !it.failure.is_empty()) {
@@ -42,11 +58,15 @@ pub(super) async fn watch(core: Arc<Core>) {
             }
             tracker.plan(state, open, now)
         });
-        pause = (began.elapsed() * IDLE).clamp(PAUSES.0, PAUSES.1);
-        for command in commands.into_iter().filter(|_| core.replica.is_leader()) {
+        pause = (began.elapsed().saturating_sub(refreshing) * IDLE).clamp(PAUSES.0, PAUSES.1);
+        for command in commands.into_iter().filter(|_| is_leader && core.replica.is_leader()) {
             super::propose(&core, Command::Alert(command)).await;
         }
     }
+}
+
+fn is_infrastructure(nouns: &Nouns) -> bool {
+    ["node", "storage-pool"].contains(&nouns.noun)
 }
 
 pub(super) async fn measure_free_space(core: Arc<Core>) {

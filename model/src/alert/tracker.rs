@@ -1,14 +1,13 @@
 //! Decides when alerts are told. It compares the open ones with those that the state has as told.
 //!
-//! Only the waiting times are in memory. Every controller keeps them, so a new leader does not begin to wait anew.
+//! Only the waiting times are in memory. Every controller keeps those of the cloud, its hosts and its pools, so a new leader begins
+//! to wait anew only for tenants' resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Alert;
 use crate::{
-    AlertCommand, ControllerId, NodeId, Notice, OPERATORS, State, TenantId, Timestamp, VmId,
-    health::{Grade, Seen},
-    setting,
+    AlertCommand, ControllerId, NodeId, Notice, OPERATORS, State, TenantId, Timestamp, VmId, health::Seen, setting,
     telemetry::SATURATED_NANOS,
 };
 
@@ -43,8 +42,13 @@ impl Open {
         self.alerts.entry(audience).or_default().insert(notice.key(), notice);
     }
 
+    /// Names the alerts, and the things that cannot be judged.
+    pub fn keys(&self) -> BTreeSet<String> {
+        self.alerts.values().flat_map(BTreeMap::keys).chain(&self.unknown).cloned().collect()
+    }
+
     pub fn see(&mut self, seen: Seen) {
-        if matches!(seen.health.grade, Grade::Unknown | Grade::Down) {
+        if seen.is_unknown() {
             self.unknown.insert(seen.id());
         }
         for alert in seen.health.alerts {

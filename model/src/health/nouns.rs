@@ -9,6 +9,7 @@ use super::{
 use crate::{Balancer, FloatingIp, Image, Network, NodeId, Owned, State, StoragePoolId, Telemetry, TenantId, Volume};
 
 /// One thing with its health.
+#[derive(Clone)]
 pub struct Seen {
     pub name: String,
     pub health: Health,
@@ -20,6 +21,20 @@ pub struct Seen {
 impl Seen {
     pub fn id(&self) -> String {
         self.id.1(self.id.0)
+    }
+
+    /// Returns the number in its id.
+    pub fn number(&self) -> u64 {
+        self.id.0
+    }
+
+    /// Returns whether the thing's alerts cannot all be judged now, so that none of them may count as resolved.
+    pub fn is_unknown(&self) -> bool {
+        matches!(self.health.grade, super::Grade::Unknown | super::Grade::Down)
+    }
+
+    pub fn matters_for_alerts(&self) -> bool {
+        self.is_unknown() || !self.health.alerts.is_empty()
     }
 }
 

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use model::{
     Controller, Owned, State, TenantId,
     alert::{self, Alert},
-    health::{Health, NOUNS, QuorumSurvey, Seen, SurveyedMember, Walk},
+    health::{Health, NOUNS, Nouns, QuorumSurvey, Seen, SurveyedMember, Walk},
 };
 use raft::{MemberStatus, QuorumStatus, Role};
 use tokio::time::timeout;
@@ -159,9 +159,22 @@ pub(in crate::service) async fn survey(core: &Core) -> Surveyed {
 pub(crate) async fn each_health(
     core: &Core,
     whose: impl Fn(&'static str) -> Option<TenantId>,
+    visit: impl FnMut(&'static str, Seen),
+) {
+    each_health_of(core, |_| true, whose, visit).await;
+}
+
+/// Does the same for the nouns that are `wanted`.
+pub(crate) async fn each_health_of(
+    core: &Core,
+    wanted: fn(&Nouns) -> bool,
+    whose: impl Fn(&'static str) -> Option<TenantId>,
     mut visit: impl FnMut(&'static str, Seen),
 ) {
     for nouns in &NOUNS {
+        if !wanted(nouns) {
+            continue;
+        }
         let (tenant, mut next) = (whose(nouns.noun), Some(0));
         while let Some(after) = next {
             next = core.replica.read(|state| {
