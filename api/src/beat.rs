@@ -102,6 +102,8 @@ pub struct Ack {
     pub term: u64,
     /// The generation that the host's session should have brought; 0 if the leader does not expect that yet.
     pub generation: u64,
+    /// A new leader of many hosts has nothing for this one, and asks it not to open its session yet, unless it has reports.
+    pub may_wait: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

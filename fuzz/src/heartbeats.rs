@@ -76,6 +76,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         grant: Some(Grant { age_nanos: 5 }),
         term: 2,
         generation: 3,
+        may_wait: false,
     };
     let without_mac = |datagram: Vec<u8>| datagram[..datagram.len() - blake3::OUT_LEN].to_vec();
     beats.chain([beat::encode_ack(&ack, &KEY)]).map(|datagram| without_mac(datagram.expect("it fits"))).collect()

@@ -126,7 +126,7 @@ impl Beats {
         if ack.node != self.node {
             return;
         }
-        let Ack { seq, nonce, boottime_nanos: sent_at, leader, grant, term, generation, .. } = ack;
+        let Ack { seq, nonce, boottime_nanos: sent_at, leader, grant, term, generation, may_wait, .. } = ack;
         let answer = Answer { seq, sent_at, nonce, grant };
         let incarnation = self.sender.incarnation();
         if let Some(until) = target.tracker.granted(&answer, incarnation) {
@@ -135,7 +135,7 @@ impl Beats {
         if target.tracker.heard(&answer) {
             target.has_answered = true;
             target.addresses.rotate_left(at);
-            self.sender.heard(leader.then_some(Leader { address: target.addresses[0], term, generation }));
+            self.sender.heard(leader.then_some(Leader { address: target.addresses[0], term, generation, may_wait }));
         }
     }
 }

@@ -191,6 +191,17 @@ impl Outbox {
         self.wake.notify_one();
     }
 
+    /// Returns whether the leader should hear something soon. A summary can wait.
+    pub fn has_news(&self) -> bool {
+        let waiting = self.waiting();
+        let has_failed_start = waiting.failed_starts.iter().any(|(_, is_unsent)| *is_unsent);
+        !waiting.reports.is_empty()
+            || waiting.strays.unsent
+            || waiting.shutdown.is_some()
+            || waiting.survey.1
+            || has_failed_start
+    }
+
     pub fn is_empty(&self) -> bool {
         let waiting = self.waiting();
         waiting.reports.is_empty() && !waiting.strays.unsent && waiting.summaries.is_empty()

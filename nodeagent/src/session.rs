@@ -172,6 +172,7 @@ impl Session {
                 {
                     let _ = timeout(NEWS, leader.changed()).await;
                 }
+                leader::wait_for_turn(leader, || self.outbox.has_news()).await;
             }
             if led && now - begun >= SETTLED_MILLIS {
                 pause = FIRST_PAUSE;

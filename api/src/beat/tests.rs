@@ -59,6 +59,7 @@ fn a_beat_and_its_ack_arrive_as_they_were_sent() {
         grant: Some(Grant { age_nanos: 5 }),
         term: 2,
         generation: 3,
+        may_wait: true,
     };
     let datagram = encode_ack(&ack, &key(1)).unwrap();
     assert_eq!(decode_ack(&datagram, &key(1)), Ok(ack));

@@ -9,11 +9,15 @@ use std::{
 use model::{NodeId, Noun};
 use tokio::sync::Notify;
 
-use super::Core;
+use super::{Core, boottime};
 
 /// Wake-up signal of each session, by its node and incarnation.
 #[derive(Default)]
-pub(crate) struct Wakeups(Mutex<BTreeMap<(NodeId, u64), Arc<Notify>>>);
+pub(crate) struct Wakeups {
+    sessions: Mutex<BTreeMap<(NodeId, u64), Arc<Notify>>>,
+    /// When each node was last woken, with or without a session, and under `None` when all were. In nanoseconds since the boot.
+    woken_at: Mutex<BTreeMap<Option<NodeId>, u64>>,
+}
 
 /// Wakes one session after each change of its node's row or tunnels, and in rare cases without a change.
 pub(crate) struct Wakeup {
@@ -44,16 +48,28 @@ impl Drop for Wakeup {
 
 impl Wakeups {
     pub fn wake(&self, node: NodeId) {
+        self.woken_at().insert(Some(node), boottime());
         self.lock().range((node, 0)..=(node, u64::MAX)).for_each(|(_, wakeup)| wakeup.notify_one());
     }
 
     pub fn wake_all(&self) {
+        *self.woken_at() = [(None, boottime())].into();
         self.lock().values().for_each(|wakeup| wakeup.notify_one());
+    }
+
+    /// Returns when something last changed for this node.
+    pub fn last_news(&self, node: NodeId) -> u64 {
+        let woken_at = self.woken_at();
+        woken_at.get(&Some(node)).or_else(|| woken_at.get(&None)).copied().unwrap_or(0)
+    }
+
+    fn woken_at(&self) -> MutexGuard<'_, BTreeMap<Option<NodeId>, u64>> {
+        self.woken_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(NodeId, u64), Arc<Notify>>> {
         // The map is never left half changed, so a poisoned lock is usable.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

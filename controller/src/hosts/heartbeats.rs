@@ -31,6 +31,11 @@ const CONFIRM: Duration = Duration::from_millis(200);
 /// More hosts than this need up to `RECONNECT_NANOS` to get their sessions from a new leader. Their probes would only slow it down.
 const MAX_HOSTS_AT_ONCE: usize = 100;
 const RECONNECT_NANOS: u64 = 120_000_000_000;
+/// Hosts without news return to a new leader this far apart, and all within `MAX_SPREAD_NANOS`.
+const TURN_NANOS: u64 = 6_000_000;
+const MAX_SPREAD_NANOS: u64 = 60_000_000_000;
+/// A change of this long before a leader's term counts as news, because the leader before may not have delivered it.
+const UNDELIVERED_NANOS: u64 = 10_000_000_000;
 
 /// Confirms at intervals that this controller leads, while it does. Runs until the process ends.
 pub(crate) async fn confirm(core: Arc<Core>) {
@@ -111,21 +116,27 @@ impl Listener {
         };
         // A grant has its own proof. The claim only guides hosts, which must not stay with a leader that is cut off.
         let leader = self.core.replica.leads_with_quorum();
-        let (term, generation) =
-            if leader { (self.core.replica.leadership().term, self.generation_due(node)) } else { (0, 0) };
+        let (term, (generation, may_wait)) =
+            if leader { (self.core.replica.leadership().term, self.session_due(node)) } else { (0, (0, false)) };
         let (seq, nonce, boottime_nanos) = (beat.seq, self.guard.nonce(), beat.boottime_nanos);
-        let ack = Ack { node, seq, nonce, boottime_nanos, leader, grant, term, generation };
+        let ack = Ack { node, seq, nonce, boottime_nanos, leader, grant, term, generation, may_wait };
         beat::encode_ack(&ack, &key).ok()
     }
 
-    /// See [`Ack::generation`].
-    fn generation_due(&self, node: NodeId) -> u64 {
+    /// Returns [`Ack::generation`] and [`Ack::may_wait`].
+    fn session_due(&self, node: NodeId) -> (u64, bool) {
         let (generation, hosts) = self
             .core
             .replica
             .read(|state| (state.nodes().get(&node).map_or(0, |it| it.generation), state.nodes().len()));
-        let is_new = || self.core.with_telemetry(|it| it.clock.saturating_sub(it.leader_since) < RECONNECT_NANOS);
-        if hosts > MAX_HOSTS_AT_ONCE && is_new() { 0 } else { generation }
+        if hosts <= MAX_HOSTS_AT_ONCE {
+            return (generation, false);
+        }
+        let (now, leader_since) = self.core.with_telemetry(|it| (it.clock, it.leader_since));
+        if now.saturating_sub(leader_since) >= RECONNECT_NANOS {
+            return (generation, false);
+        }
+        (0, now < turn_of(node, hosts, leader_since, self.core.wakeups.last_news(node)))
     }
 
     fn keys(&mut self, node: NodeId) -> Option<&[BeatKey]> {
@@ -179,6 +190,15 @@ impl Listener {
             telemetry.believe(node, incarnation, unanswered_millis, leader && standing)
         })
     }
+}
+
+/// Returns from when a new leader of many hosts wants this one's session.
+fn turn_of(node: NodeId, hosts: usize, leader_since: u64, last_news: u64) -> u64 {
+    if last_news.saturating_add(UNDELIVERED_NANOS) >= leader_since {
+        return leader_since;
+    }
+    let hosts = hosts as u64;
+    leader_since + (node.0 % hosts) * TURN_NANOS.min(MAX_SPREAD_NANOS / hosts)
 }
 
 impl Sweep {
@@ -235,6 +255,16 @@ mod tests {
 
     fn taken(sweep: &mut Sweep, next: StatusPart) -> Option<Vec<u64>> {
         sweep.take(&next).unwrap().map(|vms| vms.keys().map(|vm| vm.0).collect())
+    }
+
+    #[test]
+    fn hosts_with_news_return_to_a_new_leader_at_once_and_the_others_within_a_minute() {
+        const SECOND: u64 = 1_000_000_000;
+        let wait =
+            |node, hosts, news| (turn_of(NodeId(node), hosts, 100 * SECOND, news * SECOND) - 100 * SECOND) / SECOND;
+        assert_eq!([1, 5_000, 9_999].map(|node| wait(node, 10_000, 0)), [0, 30, 59]);
+        assert_eq!([wait(199, 200, 0), wait(49_999, 50_000, 0)], [1, 59]);
+        assert_eq!([89, 90, 130].map(|news| wait(9_999, 10_000, news)), [59, 0, 0]);
     }
 
     #[test]

@@ -111,6 +111,7 @@ impl Controller {
             let ack = Ack {
                 term: 0,
                 generation: 0,
+                may_wait: false,
                 node: beat.node,
                 seq: beat.seq,
                 nonce: guard.nonce(),

@@ -41,6 +41,7 @@ pub struct Leader {
     pub address: SocketAddr,
     pub term: u64,
     pub generation: u64,
+    pub may_wait: bool,
 }
 
 pub enum BeatSender {

@@ -8,7 +8,10 @@ use std::{
 
 use api::{resolver, session::answers_padded_call};
 use futures::future::join_all;
-use tokio::time::sleep;
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 use super::{SURE, Session};
 use crate::beat::Leader;
@@ -17,6 +20,18 @@ use crate::beat::Leader;
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of a probe, and the time from one to the next.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A leader that answers no heartbeat for this long may be gone, and what it has asked for no longer counts.
+const ACK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Waits while the leader's answers say that the session can wait, and this host has no news. Its lease goes on without a session.
+pub(super) async fn wait_for_turn(mut leader: watch::Receiver<Option<Leader>>, has_news: impl Fn() -> bool) {
+    while leader.borrow_and_update().is_some_and(|it| it.may_wait) && !has_news() {
+        if !matches!(timeout(ACK_TIMEOUT, leader.changed()).await, Ok(Ok(()))) {
+            return;
+        }
+    }
+}
 
 impl Session {
     /// Waits until another controller leads a term after `known_term`. One that names no later term must keep its claim for `SURE`.
@@ -37,7 +52,7 @@ impl Session {
         let mut leader = self.leader.clone();
         while leader.wait_for(elsewhere).await.is_ok() {
             // The last claim may be old, if the leader's answers do not arrive.
-            if tokio::time::timeout(SURE, leader.wait_for(is_later)).await.is_ok() {
+            if timeout(SURE, leader.wait_for(is_later)).await.is_ok() {
                 return;
             }
             if leader.changed().await.is_ok() && elsewhere(&leader.borrow()) {
@@ -67,6 +82,30 @@ impl Session {
                 vitals.note_probe(address, began, has_answered);
             };
             tokio::join!(join_all(probed.into_iter().map(probe)), sleep(pause));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::Cell, pin::pin};
+
+    use futures::poll;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_host_waits_until_it_is_called_or_has_news() {
+        let ack = |may_wait| Some(Leader { address: ([192, 0, 2, 1], 7470).into(), term: 2, generation: 0, may_wait });
+        for (may_wait, news) in [(false, false), (true, true)] {
+            let (leader, has_news) = (watch::Sender::new(ack(true)), Cell::new(false));
+            let mut turn = pin!(wait_for_turn(leader.subscribe(), || has_news.get()));
+            assert!(poll!(&mut turn).is_pending());
+            leader.send_replace(ack(true));
+            assert!(poll!(&mut turn).is_pending());
+            has_news.set(news);
+            leader.send_replace(ack(may_wait));
+            assert!(poll!(&mut turn).is_ready());
         }
     }
 }

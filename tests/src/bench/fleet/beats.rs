@@ -94,7 +94,7 @@ pub fn beat_at(target: SocketAddr, hosts: &[Arc<Host>], ear: &Ear, leader: &Atom
             // A restarted controller has a new nonce, and believes no heartbeat that lacks it.
             if let Some((_, node)) = beat::decode_header(&answer[..length])
                 && let Ok(place) = hosts.binary_search_by_key(&node, |host| host.node)
-                && (nonce == 0 || inspects(place) || ear.keeps_permits.load(Relaxed))
+                && (nonce == 0 || inspects(place) || ear.keeps_permits.load(Relaxed) || !hosts[place].is_in_session())
                 && let Ok(ack) = beat::decode_ack(&answer[..length], &hosts[place].key)
             {
                 nonce = ack.nonce;
@@ -104,6 +104,7 @@ pub fn beat_at(target: SocketAddr, hosts: &[Arc<Host>], ear: &Ear, leader: &Atom
                 }
                 if ack.leader {
                     leader.store(ear.controller, Relaxed);
+                    hosts[place].may_wait.send_replace(Some(ack.may_wait));
                 }
             }
         }

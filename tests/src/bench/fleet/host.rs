@@ -40,7 +40,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 const FRAMES_UNDER_WAY: usize = 4;
-const BEAT: Duration = Duration::from_nanos(model::lease::BEAT_NANOS);
+const ACK_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct Host {
     number: usize,
@@ -55,6 +55,8 @@ pub struct Host {
     pub assigned: AtomicU64,
     pub reported: AtomicUsize,
     pub permit: Mutex<Permit>,
+    /// What the leader's last answer since the last session has said: see [`api::beat::Ack::may_wait`].
+    pub may_wait: watch::Sender<Option<bool>>,
     standby: Standby,
     /// False if this process has no file left for a second connection.
     wants_standby: bool,
@@ -132,6 +134,7 @@ impl Host {
             assigned: AtomicU64::new(0),
             reported: AtomicUsize::new(0),
             permit: Mutex::default(),
+            may_wait: watch::Sender::new(Some(false)),
             standby: Standby::default(),
             wants_standby,
             vms: Mutex::default(),
@@ -171,13 +174,23 @@ impl Host {
                 };
                 if self.in_session.swap(false, Relaxed) {
                     pause = FIRST_PAUSE;
-                    // Wait as long as the answer to the next heartbeat takes to come.
-                    sleep(BEAT.mul_f64(chance.below(1000) as f64 / 1000.0)).await;
+                    self.wait_for_turn(!machines.waiting.is_empty() || !machines.under_way.is_empty()).await;
                 }
             }
             let jitter = Duration::from_micros(chance.below(pause.as_micros() as usize) as u64);
             sleep(pause / 2 + jitter).await;
             pause = (pause * 2).min(LONGEST_PAUSE);
+        }
+    }
+
+    /// Waits for the next leader's answer to a heartbeat, and then for as long as its answers ask.
+    async fn wait_for_turn(&self, has_news: bool) {
+        self.may_wait.send_replace(None);
+        let mut answers = self.may_wait.subscribe();
+        while answers.borrow_and_update().is_none_or(|may_wait| may_wait && !has_news) {
+            if timeout(ACK_TIMEOUT, answers.changed()).await.is_err() {
+                return;
+            }
         }
     }
 
