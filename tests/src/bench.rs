@@ -19,11 +19,14 @@ use self::{
     store::Store,
 };
 
+pub mod bill;
+pub mod counts;
 pub mod disk;
 pub mod etcd;
 pub mod failover;
 pub mod fleet;
 pub mod growth;
+pub mod idle;
 pub mod load;
 pub mod machines;
 mod populate;
@@ -37,6 +40,9 @@ pub mod watchers;
 
 /// Default numbers of concurrent clients.
 const CLIENTS: [usize; 4] = [1, 16, 64, 256];
+const MEMBERS: usize = 3;
+/// A cloud rests for this many measurements: by default two minutes, which the metric of the state's lock covers.
+const REST: f64 = 40.0;
 /// Connections that the clients share, two per member. A real client program has one or a few connections, not one per request.
 const CONNECTIONS: usize = 6;
 /// Polling interval while waiting for a server.
@@ -49,6 +55,8 @@ pub const TENANT: &str = "bench";
 pub const TREFOIL: &str = "trefoil";
 pub const ETCD: &str = "etcd";
 pub const ETCD_TLS: &str = "etcd+tls";
+/// etcd without TLS, with all writers at its leader, as Trefoil's are.
+pub const ETCD_LEADER: &str = "etcd@leader";
 
 #[derive(Debug, clap::Args)]
 pub struct Settings {
@@ -85,6 +93,12 @@ pub struct Settings {
     /// Number of machines, volumes, labels and rules of a tenant that is compared with one of ten times as many; 0 skips this
     #[arg(long, default_value_t = 1_000, value_parser = tenant::size)]
     pub tenant: usize,
+    /// Number of machines of a cloud at rest that is compared with one of ten times as many; 0 skips this
+    #[arg(long, default_value_t = 10_000)]
+    pub idle: usize,
+    /// Only print the memory of a bill of this many lines
+    #[arg(long, hide = true)]
+    pub bill_lines: Option<u64>,
     /// Folder for the servers' data, on the disk that is to be measured; by default beside this program
     #[arg(long)]
     pub data: Option<PathBuf>,
@@ -106,6 +120,7 @@ fn seconds(text: &str) -> anyhow::Result<f64> {
 pub struct Results {
     pub disk: disk::SyncRate,
     pub cells: Vec<Cell>,
+    pub counts: Vec<counts::Counts>,
     /// Functions that take the members' CPU time while [`profile::WRITERS`] clients write.
     pub hot: Vec<profile::Hot>,
     pub steady: Steady,
@@ -116,6 +131,8 @@ pub struct Results {
     pub growth: Option<growth::Growth>,
     pub creation: Option<machines::Creation>,
     pub tenant: Vec<tenant::Scaling>,
+    pub idle: Option<idle::Idle>,
+    pub bill: Option<bill::BillMemory>,
     pub memory: Vec<Memory>,
     /// Resident memory of a controller of an empty cloud, the mean over the members, in MiB.
     pub idle_mib: f64,
@@ -182,6 +199,13 @@ async fn measure(settings: &Settings, root: &std::path::Path) -> anyhow::Result<
     let idle_anonymous_mib = mib(cluster.memory_bytes("RssAnon"));
     let (began, term) = (Instant::now(), cluster.status(0).await.context("a controller does not answer")?.term);
     let (disk, cells) = measure_load(settings, root, &cluster, &peers).await?;
+    let mut counts = Vec::new();
+    match counts::obstacle() {
+        None => counts.extend(
+            kept("counts", measure_counts(settings, &cluster, &peers).await, &mut failed).into_iter().flatten(),
+        ),
+        Some(why) => skipped.push(format!("packets and system calls: {why}")),
+    }
     let mut hot = Vec::new();
     match profile::obstacle() {
         None => {
@@ -222,6 +246,12 @@ async fn measure(settings: &Settings, root: &std::path::Path) -> anyhow::Result<
         0 => None,
         size => kept("a larger tenant", tenant::measure(&root.join("n"), size).await, &mut failed),
     };
+    let rest = Duration::from_secs_f64(REST * settings.seconds);
+    let idle = match settings.idle {
+        0 => None,
+        size => kept("clouds at rest", idle::measure(&root.join("i"), size, rest).await, &mut failed),
+    };
+    let bill = kept("a long bill", bill::measure(), &mut failed);
     let creation = match machines::obstacle() {
         None if settings.machines > 0 => {
             kept("machines beside libvirt", machines::measure(settings.machines).await, &mut failed)
@@ -236,6 +266,7 @@ async fn measure(settings: &Settings, root: &std::path::Path) -> anyhow::Result<
     let results = Results {
         disk,
         cells,
+        counts,
         hot,
         steady,
         failover,
@@ -244,6 +275,8 @@ async fn measure(settings: &Settings, root: &std::path::Path) -> anyhow::Result<
         growth,
         creation,
         tenant: tenant.unwrap_or_default(),
+        idle,
+        bill,
         memory,
         idle_mib,
         idle_anonymous_mib,
@@ -277,13 +310,21 @@ async fn measure_load(
     }
     let cpu_time = |system: usize| match system {
         0 => cluster.cpu_time(),
-        peer => peers[peer - 1].1.cpu_time(),
+        peer => peers[(peer - 1) % peers.len()].1.cpu_time(),
     };
     let mut sync = disk::SyncRate::default();
     let mut cells = Vec::new();
     let time = Duration::from_secs_f64(settings.seconds);
     for operation in settings.operations.iter().copied() {
         for clients in settings.clients.iter().copied() {
+            systems.truncate(1 + peers.len());
+            if let Some((_, etcd)) = peers.first().filter(|_| operation == Operation::Write) {
+                let leader = elected(async || etcd.leader().await).await?;
+                let stores: Vec<_> =
+                    etcd.stores(MEMBERS * CONNECTIONS)?.into_iter().skip(leader).step_by(MEMBERS).collect();
+                failover::connect(&stores).await?;
+                systems.push((ETCD_LEADER, stores));
+            }
             let mut rows: Vec<Cell> = systems.iter().map(|(name, _)| Cell::new(name, operation, clients)).collect();
             for round in 0..settings.rounds {
                 sync.measure(root, Duration::from_millis(300))?;
@@ -298,6 +339,33 @@ async fn measure_load(
         }
     }
     Ok((sync, cells))
+}
+
+async fn measure_counts(
+    settings: &Settings,
+    cluster: &Cluster,
+    peers: &[(&'static str, Etcd)],
+) -> anyhow::Result<Vec<counts::Counts>> {
+    let mut systems = vec![counts::System {
+        name: TREFOIL,
+        pids: (0..MEMBERS).filter_map(|member| cluster.pid(member)).collect(),
+        leader: elected(async || cluster.leader().await).await?,
+        stores: store::trefoil(cluster, MEMBERS * CONNECTIONS)?,
+    }];
+    if let Some((name, etcd)) = peers.first() {
+        systems.push(counts::System {
+            name,
+            pids: (0..MEMBERS).map(|member| etcd.process(member).pid()).collect(),
+            leader: elected(async || etcd.leader().await).await?,
+            stores: etcd.stores(MEMBERS * CONNECTIONS)?,
+        });
+    }
+    let mut all = Vec::new();
+    for system in &systems {
+        all.extend(counts::measure(system, Duration::from_secs_f64(settings.seconds)).await?);
+    }
+    all.sort_by_key(|it| (it.operation as u8, it.clients, it.at as u8));
+    Ok(all)
 }
 
 /// Returns the load average of the last minute.

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::Value;
 use testkit::skip::skipped;
-use tests::bench::{ETCD, ETCD_TLS, TREFOIL, etcd::Etcd};
+use tests::bench::{ETCD, ETCD_LEADER, ETCD_TLS, TREFOIL, etcd::Etcd};
 
 #[test]
 #[ignore = "make test-long PART=quorum"]
@@ -16,7 +16,7 @@ fn the_benchmark_measures_trefoil_beside_etcd() {
     let json = folder.path().join("bench.json");
     let mut bench = Command::new(env!("CARGO_BIN_EXE_bench"));
     bench.args("--seconds 1 --rounds 1 --clients 4 --operations write --kills 1 --machines 0 --grown 0".split(' '));
-    bench.args(["--tenant", "10"]);
+    bench.args(["--tenant", "10", "--idle", "10"]);
     let output = bench.arg("--data").arg(folder.path()).arg("--json").arg(&json).output().expect("it runs");
     let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{said}");
@@ -24,7 +24,9 @@ fn the_benchmark_measures_trefoil_beside_etcd() {
     let results: Value = serde_json::from_slice(&std::fs::read(json).expect("it is written")).expect("it is JSON");
     let cells = results["cells"].as_array().expect("cells");
     let measured = cells.iter().filter(|cell| cell["operations"].as_u64() > Some(0)).map(|cell| &cell["system"]);
-    assert_eq!(measured.collect::<Vec<_>>(), [TREFOIL, ETCD, ETCD_TLS], "{said}");
+    assert_eq!(measured.collect::<Vec<_>>(), [TREFOIL, ETCD, ETCD_TLS, ETCD_LEADER], "{said}");
+    assert_eq!(results["counts"].as_array().map(Vec::len), Some(10), "{said}");
+    assert!(results["idle"]["lock_hold_millis"].as_f64() > Some(0.0), "{said}");
     assert!(results["silent"].as_array().map(Vec::len) >= Some(7), "{said}");
     assert_eq!(results["tenant"].as_array().map(Vec::len), Some(4), "{said}");
 }

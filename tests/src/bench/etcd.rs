@@ -8,15 +8,13 @@ use api::tls;
 use testkit::cluster::{free_port, process::Process};
 use tonic::transport::{Channel, Endpoint};
 
-use super::{LOOK_AGAIN, store::Store, until};
+use super::{LOOK_AGAIN, MEMBERS, store::Store, until};
 
 /// Generated from `proto/etcd.proto`.
 #[allow(clippy::all, clippy::pedantic)]
 pub mod proto {
     tonic::include_proto!("etcdserverpb");
 }
-
-const MEMBERS: usize = 3;
 
 pub struct Etcd {
     members: Vec<Member>,

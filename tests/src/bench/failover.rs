@@ -13,6 +13,10 @@ use std::{
 };
 
 use anyhow::Context;
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use serde::Serialize;
 use testkit::cluster::{Cluster, PATIENCE};
 
@@ -191,8 +195,9 @@ pub async fn kill_leader(cluster: &mut Cluster) -> anyhow::Result<f64> {
     connect(&stores).await?;
     let leader = elected(async || cluster.leader().await).await?;
     let killed = Instant::now();
-    cluster.kill(leader)?;
+    send_kill(cluster.pid(leader).context("the leader does not run")?)?;
     let millis = first_acknowledgement(&stores, killed).await?;
+    cluster.kill(leader)?;
     cluster.restart(leader)?;
     Ok(millis)
 }
@@ -208,14 +213,20 @@ pub async fn etcd(etcd: &mut Etcd, kills: usize) -> anyhow::Result<Gaps> {
         connect(&stores).await?;
         let leader = elected(async || etcd.leader().await).await?;
         let killed = Instant::now();
-        etcd.kill(leader)?;
+        send_kill(etcd.process(leader).pid())?;
         millis.push(first_acknowledgement(&stores, killed).await?);
+        etcd.kill(leader)?;
         etcd.restart(leader)?;
         let again = etcd.stores(3)?;
         until("every etcd member writes", PATIENCE, LOOK_AGAIN, async || connect(&again).await.is_ok()).await?;
         tokio::time::sleep(REST).await;
     }
     Ok(Gaps { system: "etcd", millis })
+}
+
+/// Does not wait for the process to end: the kernel takes long to free a large one's memory, and the others may elect meanwhile.
+fn send_kill(pid: u32) -> anyhow::Result<()> {
+    Ok(kill(Pid::from_raw(i32::try_from(pid)?), Signal::SIGKILL)?)
 }
 
 /// Makes one write through each connection, so that none is opened during the measurement.

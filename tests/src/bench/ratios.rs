@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::{
-    ETCD, ETCD_TLS, Results, TREFOIL,
+    ETCD, ETCD_LEADER, ETCD_TLS, Results, TREFOIL,
     load::{Cell, Operation},
     profile::WRITERS,
     silent,
@@ -29,6 +29,21 @@ pub fn of(results: &Results) -> Vec<Ratio> {
         for peer in [ETCD, ETCD_TLS] {
             add(format!("{operation}s, {WRITERS} clients ÷ {peer}"), rate(TREFOIL, operation), rate(peer, operation));
         }
+    }
+    let single = |system, operation| cell(system, operation, 1).map(Cell::throughput);
+    for operation in [Operation::Write, Operation::Read] {
+        add(format!("{operation}s, one client ÷ {ETCD}"), single(TREFOIL, operation), single(ETCD, operation));
+    }
+    let write = Operation::Write;
+    add(format!("writes, {WRITERS} clients ÷ {ETCD_LEADER}"), rate(TREFOIL, write), rate(ETCD_LEADER, write));
+    add(format!("writes, one client ÷ {ETCD_LEADER}"), single(TREFOIL, write), single(ETCD_LEADER, write));
+    if let Some(bill) = &results.bill {
+        add("a bill's memory at ten times the archived lines".into(), Some(bill.mib[1]), Some(bill.mib[0]));
+    }
+    for (role, [few, many]) in
+        results.idle.iter().flat_map(|it| [("leader", it.leader_core), ("follower", it.follower_core)])
+    {
+        add(format!("an idle {role}'s CPU at ten times the machines, with a receiver"), Some(many), Some(few));
     }
     let gap = |system| results.failover.iter().find(|it| it.system == system).map(|it| it.quantile(0.5));
     add("leader killed, until the next write: etcd's median ÷ ours".into(), gap(ETCD), gap(TREFOIL));

@@ -20,7 +20,7 @@ pub fn print(results: &Results) {
     );
     println!();
     println!(
-        "{:<6}{:>8} {:<9}{:>9}{:>9}{:>8}{:>8}{:>10}{:>10}{:>10}{:>11}{:>8}",
+        "{:<6}{:>8} {:<12}{:>9}{:>9}{:>8}{:>8}{:>10}{:>10}{:>10}{:>11}{:>8}",
         "", "clients", "", "ops/s", "spread", "÷ etcd", "÷ +tls", "p50 ms", "p99 ms", "p99.9 ms", "cpu us/op", "÷ sync"
     );
     for cell in &results.cells {
@@ -31,6 +31,7 @@ pub fn print(results: &Results) {
         print_cell(cell, [peer(ETCD), peer(ETCD_TLS)], results.disk.per_second);
     }
     println!();
+    print_counts(results);
     if !results.hot.is_empty() {
         println!("where the members' CPU time goes at {WRITERS} writers, by function:");
         results.hot.iter().for_each(|hot| println!("  {:>5.1} %  {}", hot.percent, hot.function));
@@ -38,6 +39,7 @@ pub fn print(results: &Results) {
     println!("elections in {:.1} minutes of load: {}", results.steady.minutes, results.steady.elections);
     print_failover(results);
     print_growth(results);
+    print_costs(results);
     print_creation(results);
     for memory in &results.memory {
         println!("resident memory of a member, {}: {:.0} MiB", memory.system, memory.resident_mib);
@@ -54,6 +56,48 @@ pub fn print(results: &Results) {
     }
     for failed in &results.failed {
         println!("failed: {failed}");
+    }
+}
+
+fn print_counts(results: &Results) {
+    if results.counts.is_empty() {
+        return;
+    }
+    println!("for each operation, summed over the members:");
+    println!("       clients at                   ops/s  packets: between members  to clients  system calls");
+    for it in &results.counts {
+        println!(
+            "{:<6}{:>8} {:<9}{:<9}{:>8.0}{:>26.2}{:>12.2}{:>14}",
+            it.operation,
+            it.clients,
+            format!("{:?}", it.at).to_lowercase(),
+            it.system,
+            it.per_second,
+            it.packets_between_members,
+            it.packets_to_clients,
+            it.system_calls.map_or_else(|| "-".to_owned(), |calls| format!("{calls:.1}"))
+        );
+    }
+    println!();
+}
+
+fn print_costs(results: &Results) {
+    if let Some(idle) = &results.idle {
+        for (cloud, machines) in idle.machines.iter().enumerate() {
+            let [leader, follower] = [idle.leader_core, idle.follower_core].map(|shares| 100.0 * shares[cloud]);
+            println!(
+                "{machines} machines at rest, with a receiver: the leader takes {leader:.1} % of a core, a follower {follower:.1} %"
+            );
+        }
+        let (machines, millis) = (idle.machines[1], idle.lock_hold_millis);
+        println!(
+            "longest hold of the state's lock at {machines} machines, with a check and a forecast: {millis:.1} ms"
+        );
+    }
+    if let Some(bill) = &results.bill {
+        for (lines, mib) in bill.lines.iter().zip(bill.mib) {
+            println!("memory of a bill of {lines} archived lines: {mib:.1} MiB");
+        }
     }
 }
 
@@ -143,7 +187,7 @@ fn print_cell(cell: &Cell, peers: [Option<&Cell>; 2], syncs: f64) {
         peer.map_or_else(|| "-".to_owned(), |peer| format!("{:.2}", cell.throughput() / peer.throughput()))
     };
     println!(
-        "{:<6}{:>8} {:<9}{:>9.0}{:>9}{:>8}{:>8}{:>10.2}{:>10.2}{:>10.2}{:>11.0}{:>8.2}{}",
+        "{:<6}{:>8} {:<12}{:>9.0}{:>9}{:>8}{:>8}{:>10.2}{:>10.2}{:>10.2}{:>11.0}{:>8.2}{}",
         cell.operation,
         cell.clients,
         cell.system,

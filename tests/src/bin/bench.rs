@@ -20,22 +20,27 @@ struct Arguments {
 #[tokio::main]
 async fn main() -> ExitCode {
     let Arguments { settings } = Arguments::parse();
-    let outcome = tokio::select! {
-        outcome = bench::run(&settings) => outcome,
-        () = asked_to_end() => Err(anyhow::anyhow!("interrupted")),
-    };
-    let written = outcome.and_then(|results| {
-        table::print(&results);
-        std::fs::write(&settings.json, serde_json::to_vec_pretty(&results)?)?;
-        println!("written: {}", settings.json.display());
-        anyhow::ensure!(results.failed.is_empty(), "{} of its parts failed", results.failed.len());
-        Ok(())
-    });
-    match written {
+    match run(&settings).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("bench: {error:#}");
             ExitCode::FAILURE
         }
     }
+}
+
+async fn run(settings: &Settings) -> anyhow::Result<()> {
+    if let Some(lines) = settings.bill_lines {
+        println!("{}", bench::bill::peak_mib(lines)?);
+        return Ok(());
+    }
+    let results = tokio::select! {
+        results = bench::run(settings) => results?,
+        () = asked_to_end() => anyhow::bail!("interrupted"),
+    };
+    table::print(&results);
+    std::fs::write(&settings.json, serde_json::to_vec_pretty(&results)?)?;
+    println!("written: {}", settings.json.display());
+    anyhow::ensure!(results.failed.is_empty(), "{} of its parts failed", results.failed.len());
+    Ok(())
 }
