@@ -42,7 +42,7 @@ pub(crate) const CRITICAL_AT_LEVEL_3: &[&str] = CRITICAL.split_at(15).0;
 pub(crate) const KINDS_AT_LEVEL_3: &[&str] = KINDS.split_at(61).0;
 
 /// Every kind of alert.
-pub const KINDS: [&str; 77] = [
+pub const KINDS: [&str; 78] = [
     "no-quorum",
     "controller-unreachable",
     "states-differ",
@@ -117,6 +117,7 @@ pub const KINDS: [&str; 77] = [
     "storage-pool-not-redundant",
     "node-moves-fail",
     "network-mismatch",
+    "tunnel-encryption",
     "node-disk-filling",
     "controller-disk-filling",
     "certificate-expiring",
@@ -171,6 +172,7 @@ pub fn of_cloud(state: &State) -> Vec<Alert> {
         let remedy = format!("Mend that and run it again, or dismiss it with 'trefoil node runs {number} --cancel'.");
         alerts.push(Alert { id: number.to_string(), ..Alert::new("run-failed", what, remedy) });
     }
+    alerts.extend(crate::encryption::alert(state));
     alerts.extend(of_receivers(state, OPERATORS));
     alerts.extend(crate::offsite::alerts(state));
     alerts

@@ -57,6 +57,9 @@ impl State {
         self.settle_pending_images(m);
         self.settle_storage(m);
         self.settle_labels();
+        if outcome.is_ok() {
+            self.advance_encryption(index);
+        }
         self.note_history(index, entry, audited.as_ref().map_or("", |subject| subject.action));
         if let Some(before) = audited.filter(|_| is_final(&outcome)) {
             self.audit(index, entry, before, &outcome);

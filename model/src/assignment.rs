@@ -12,7 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Capacity, Cidr, Digest, Image, ImageId, Mac, MigrationStage, NetworkId, Node, NodeId, Outside, Range6, Rates,
-    Recovery, RequestId, Rule, SecurityGroupId, State, Vm, VmId, Wanted, setting,
+    Recovery, RequestId, Rule, SecurityGroupId, State, Vm, VmId, Wanted,
+    encryption::{DesiredEncryption, NetworkEncryption},
+    setting,
 };
 
 pub use balancer::{DesiredDirector, DesiredGroup, DesiredVip};
@@ -59,6 +61,7 @@ pub struct Assignment {
     /// True while a rebuilding is open: no image is dropped.
     pub rebuilding: bool,
     pub storage: DesiredStorage,
+    pub encryption: DesiredEncryption,
 }
 
 /// A placement that is no longer valid.
@@ -222,6 +225,7 @@ pub struct DesiredNetwork {
     /// The MTU, in bytes; 0 means that the host uses its own tunnel MTU.
     pub mtu: u32,
     pub range6: Option<Range6>,
+    pub encryption: NetworkEncryption,
     #[serde(skip)]
     pub services: Box<Services>,
 }
@@ -282,6 +286,7 @@ impl State {
             awaited: self.awaited(id),
             rebuilding: self.quorum().rebuilding.is_some(),
             storage: self.desired_storage(node),
+            encryption: self.desired_encryption(),
         };
         Some(whole.with_services())
     }
@@ -446,7 +451,9 @@ impl State {
         common: network_cache::Common,
     ) -> Option<DesiredNetwork> {
         let network = self.networks().get(&id)?;
-        let peers = common.hosts.iter().filter(|(host, _)| *host != node.id).map(|(_, underlay)| *underlay).collect();
+        let others = common.hosts.iter().filter(|(host, ..)| *host != node.id);
+        let peers = others.clone().map(|(_, underlay, _)| *underlay).collect();
+        let keys = others.filter_map(|(_, underlay, key)| Some((*underlay, (*key)?))).collect();
         let groups = self.named_groups(id, &nics);
         Some(DesiredNetwork {
             network: id,
@@ -462,6 +469,7 @@ impl State {
             groups,
             mtu: network.mtu,
             range6: network.range6,
+            encryption: NetworkEncryption { keys, unfragmented_mtu: self.encrypted_mtu(node) },
             services: Box::default(),
         })
     }

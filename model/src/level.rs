@@ -72,6 +72,8 @@ pub const ACCOUNTS: u32 = 4;
 pub const KUBERNETES: u32 = 4;
 /// The level that changes networks, and adds UDP listeners and the drain of a listener's former targets (ADR 0142).
 pub const TRAFFIC: u32 = 4;
+/// The level that encrypts tunnels, and adds virtual IPs and guests as routers (ADR 0143, 0144).
+pub const TUNNELS: u32 = 4;
 /// The level that puts data disks into their VM's pool, renames and moves volumes, records what Ceph reports, and hands
 /// out the keys of a Ceph that `setup` has made (ADR 0133, 0134).
 pub const CEPH_DISKS: u32 = 4;

@@ -25,6 +25,7 @@ pub mod command;
 pub mod cpu;
 pub mod director;
 pub mod downtime;
+pub mod encryption;
 pub mod forecast;
 pub mod format;
 pub mod health;

@@ -158,6 +158,7 @@ pub struct Cluster {
     pub backed_up_at: Option<Timestamp>,
     /// The DNS domain under which load balancers have names; empty: they have none.
     pub lb_domain: String,
+    pub encryption: crate::encryption::Encryption,
 }
 
 /// A current or former member of the quorum.

@@ -25,6 +25,8 @@ pub(crate) struct Need<'a> {
     pub bridges: [Option<&'a HostBridge>; Nic::MOST],
     /// The largest MTU of the VM's networks, in bytes.
     pub mtu: u32,
+    /// One of its networks has tunnels.
+    pub has_tunnels: bool,
     /// The node that the VM would move from.
     pub source: Option<(NodeId, HypervisorKind)>,
     pub group: Option<Group>,
@@ -112,6 +114,8 @@ struct Question<'a> {
     free: Capacity,
     /// True if the node has a VM of the same anti-affinity group, or is about to get one.
     has_group: bool,
+    /// True if the VM needs tunnels, which the node cannot encrypt as the cloud does.
+    lacks_encryption: bool,
     host: Host<'a>,
     /// True if the VM is an ordinary one, and the node is dedicated to directors and gateways.
     is_dedicated: bool,
@@ -252,6 +256,12 @@ const CHECKS: &[Check] = &[
         remedy: |_| "boot a kernel with the module 8021q".into(),
     },
     Check {
+        name: "encryption",
+        passes: |it| !it.lacks_encryption,
+        reason: |_| "it does not encrypt its tunnels".into(),
+        remedy: |it| format!("boot a kernel with the module wireguard; see 'trefoil node show {}'", it.node.name),
+    },
+    Check {
         name: "anti-affinity",
         passes: |it| !it.has_group,
         reason: |_| "it has a machine of the same anti-affinity group".into(),
@@ -278,6 +288,7 @@ pub(crate) fn takes_machines(node: &Node) -> bool {
         promisable: free,
         free,
         has_group: false,
+        lacks_encryption: false,
         host,
         is_dedicated: false,
         lacking_pool: None,
@@ -296,6 +307,7 @@ impl State {
         let mut need = Need { bridges, mtu, source: source.map(|node| (node.id, node.hypervisor)), ..Need::of(vm) };
         (need.hardware, need.doubts, need.duty) = (self.wants(vm), self.doubts(vm), self.duty(vm));
         need.volumes = self.needs_of_volumes(vm);
+        need.has_tunnels = networks().any(|network| network.outside.bridge().is_none());
         need.size.disk_bytes += need.volumes.local_bytes;
         let Some(group) = need.affinity else { return need };
         need.home = self.home(group);
@@ -360,6 +372,7 @@ impl State {
             free: promisable.minus(reserved).minus(extra.size),
             lacking_pool: self.lacking_pool(node.id, &need.volumes),
             has_group: need.group.is_some_and(is_there),
+            lacks_encryption: need.has_tunnels && !self.may_tunnel(node.id),
             host: self.host(node.id, &need, extra),
             is_dedicated: need.duty == Some(Duty::Ordinary) && (extra.director || self.is_network_node(node.id)),
         }
@@ -368,7 +381,7 @@ impl State {
     /// Says what the VM needs and the node's software or hardware lacks. Its free capacity and its flags do not count.
     pub(crate) fn missing_offer(&self, node: &Node, vm: &Vm) -> Option<String> {
         const OF_OFFER: &str = "hypervisor bridge mtu kernel vlan storage-pool q35 secure-boot tpm cpu-model cpu-flags \
-                                address-bits kvm machine-type";
+                                address-bits kvm machine-type encryption";
         let failed = self.failed_checks(node, self.need(vm));
         failed.into_iter().find(|it| OF_OFFER.split(' ').any(|name| name == it.check)).map(|it| it.reason)
     }

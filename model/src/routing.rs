@@ -122,6 +122,7 @@ impl State {
     /// Returns whether the MTU of the host's tunnels is large enough for the network.
     pub(crate) fn carries(&self, node: NodeId, network: NetworkId) -> bool {
         self.nodes.get(&node).zip(self.networks.get(&network)).is_some_and(|(node, network)| node.mtu >= network.mtu)
+            && self.may_tunnel(node)
     }
 
     fn goes_out(&self, network: NetworkId) -> bool {

@@ -55,6 +55,9 @@ pub const PAUSE_SHARE: &str = "recovery-pause-share-permille";
 pub const PAUSE_COUNT: &str = "recovery-pause-count";
 pub const LINGER: &str = "linger-millis";
 pub const TUNNEL_PORT: &str = "tunnel-port";
+pub const TUNNEL_ENCRYPTION: &str = "tunnel-encryption";
+pub const TUNNEL_ENCRYPTION_FORCE: &str = "tunnel-encryption-force";
+pub const TUNNEL_ENCRYPTION_PORT: &str = "tunnel-encryption-port";
 pub const VNI_LAST: &str = "vni-last";
 pub const TENANT_CHANGES: &str = "tenant-changes";
 pub const TENANT_PARAMETERS: &str = "tenant-parameters";
@@ -232,6 +235,9 @@ pub const SETTINGS: &[Setting] = &[
         TUNNEL_PORTS.1,
         "the UDP port of tunnels; clouds that share a host need one each; set it before the first network is made",
     ),
+    setting(TUNNEL_ENCRYPTION, 0, 0, 1, "1: hosts encrypt their tunnels with WireGuard, and drop clear packets"),
+    setting(TUNNEL_ENCRYPTION_FORCE, 0, 0, 1, "1: the switch under way waits for no host that is away or fails"),
+    setting(TUNNEL_ENCRYPTION_PORT, TUNNEL_PORTS.1, TUNNEL_PORTS.0, TUNNEL_PORTS.1, "the UDP port of WireGuard"),
     setting(
         LINGER,
         3_600_000,
@@ -445,6 +451,7 @@ pub fn level(name: &str) -> u32 {
         RESERVE_FAILOVER_CAPACITY => level::FORECASTS,
         COPY_REPAIR => level::BASIS,
         CONNECTION_LIMIT => level::APPLIED,
+        TUNNEL_ENCRYPTION | TUNNEL_ENCRYPTION_FORCE | TUNNEL_ENCRYPTION_PORT => level::TUNNELS,
         COMPRESS_BACKUPS => level::SIZES,
         CREDENTIAL_WARNING => level::ACCOUNTS,
         _ => 1,

@@ -183,6 +183,7 @@ impl Executor {
                 "a new assignment"
             );
         }
+        self.host.network.set_encryption(new.encryption, &new.networks);
         images::let_go(&self.host.images, old.as_deref(), &new);
         self.save()?;
         self.host.leases.assigned(&new);

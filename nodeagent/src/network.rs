@@ -10,7 +10,11 @@ use std::{
     pin::Pin,
 };
 
-use model::{NetworkId, assignment::DesiredNetwork};
+use model::{
+    NetworkId,
+    assignment::DesiredNetwork,
+    encryption::{DesiredEncryption, EncryptionReport},
+};
 use tokio::net::TcpListener;
 
 #[cfg(test)]
@@ -19,6 +23,7 @@ pub mod linux;
 pub mod simulated;
 mod tag;
 
+pub use model::encryption::Stage;
 pub use tag::{CloudTag, TAP_PREFIX};
 
 /// Bytes that VXLAN adds to each packet: outer IP header, UDP 8, VXLAN 8, inner Ethernet 14. The MTU inside is the
@@ -75,6 +80,10 @@ pub trait Network: Send + Sync {
     fn observed<'a>(&'a self, wanted: &'a [DesiredNetwork]) -> Pending<'a, Vec<ObservedNetwork>>;
     /// Reconciles the network with the desired state: creates missing parts, repairs wrong parts, and leaves correct parts alone.
     fn ensure<'a>(&'a self, desired: &'a DesiredNetwork, local: IpAddr) -> Pending<'a, ()>;
+    /// Notes how the tunnels of these networks are to be encrypted. Every later `ensure` applies that first.
+    fn set_encryption(&self, desired: DesiredEncryption, networks: &[DesiredNetwork]);
+    /// Waits until the encryption has changed or is due for a repair. Then applies it, and returns what to report.
+    fn reconcile_encryption(&self) -> Pending<'_, Option<EncryptionReport>>;
     /// Waits until the host's firewall was flushed, which must not wait for the next scan.
     fn flushed(&self) -> Pending<'_, ()> {
         Box::pin(std::future::pending())

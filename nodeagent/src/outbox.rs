@@ -10,7 +10,8 @@ use std::{
 
 use api::session::FromAgent;
 use model::{
-    HostProblem, NodeSummary, Report, Survey, Unapplied, VmId, command::FailedStart, level, steps::Unconfirmed,
+    HostProblem, NodeSummary, Report, Survey, Unapplied, VmId, command::FailedStart, encryption::EncryptionReport,
+    level, steps::Unconfirmed,
 };
 use tokio::sync::Notify;
 
@@ -34,6 +35,7 @@ struct Waiting {
     /// Parts of the survey that never wait for the hypervisor: the executor's, and the networks'.
     unapplied: Vec<Unapplied>,
     of_networks: (Vec<Unapplied>, Vec<HostProblem>),
+    encryption: Option<EncryptionReport>,
     /// Starts that have failed, each with a flag that is true until it has been sent.
     failed_starts: Vec<(FailedStart, bool)>,
     /// The cloud's feature level as this session has told it; 0 before that. Older controllers cannot read the two above.
@@ -45,6 +47,7 @@ impl Waiting {
         survey.unapplied = [&self.unapplied[..], &self.of_networks.0].concat();
         survey.unapplied.sort_by_key(|it| it.item);
         survey.problems.extend(self.of_networks.1.iter().cloned());
+        survey.encryption.clone_from(&self.encryption);
         survey
     }
 }
@@ -125,6 +128,14 @@ impl Outbox {
         let mut waiting = self.waiting();
         if waiting.of_networks != found {
             (waiting.of_networks, waiting.survey.1) = (found, true);
+            self.wake.notify_one();
+        }
+    }
+
+    pub fn encryption(&self, report: Option<EncryptionReport>) {
+        let mut waiting = self.waiting();
+        if waiting.encryption != report {
+            (waiting.encryption, waiting.survey.1) = (report, true);
             self.wake.notify_one();
         }
     }

@@ -218,6 +218,10 @@ pub trait Pool: Send + Sync {
     fn ask(&self, _host: &str, _noout: Option<bool>) -> Result<api::proto::AskCephReply> {
         Ok(Default::default())
     }
+    /// Lists the kinds of traffic that cross the wire without encryption.
+    fn clear_traffic(&self) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
     /// Lists Ceph's monitors, disks and health checks.
     fn daemons(&self) -> Result<api::proto::CephDaemons> {
         Ok(Default::default())

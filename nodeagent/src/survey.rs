@@ -60,6 +60,13 @@ pub async fn try_paths(
     }
 }
 
+/// Keeps the tunnels encrypted as the assignment says, for as long as it is polled.
+pub async fn keep_encryption(host: Arc<Host>, outbox: Arc<Outbox>) -> Result<()> {
+    loop {
+        outbox.encryption(host.network.reconcile_encryption().await?);
+    }
+}
+
 fn take(host: &Host, last: Survey) -> Survey {
     let mut problems = host.hypervisor.problems();
     problems.extend(host.view.attachment.problem());

@@ -284,6 +284,7 @@ fn lease(leases: &Leases, incarnation: u64, until: u64) {
         leaving: Default::default(),
         awaited: Default::default(),
         rebuilding: false,
+        encryption: Default::default(),
         storage: Default::default(),
     });
 }

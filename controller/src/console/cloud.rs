@@ -96,7 +96,7 @@ pub(super) async fn recovery(visit: &Visit<'_>) -> Result<Page, ApiError> {
 }
 
 pub(super) async fn settings(visit: &Visit<'_>) -> Result<Page, ApiError> {
-    let proto::ListSettingsReply { settings, text_settings, .. } =
+    let proto::ListSettingsReply { settings, text_settings, tunnel_encryption, .. } =
         visit.read(calls::ListSettings, visit.listing()).await?;
     let pools = pools::choices(&pools::all(visit).await?);
     let rows = html! { @for row in &settings {
@@ -124,6 +124,9 @@ pub(super) async fn settings(visit: &Visit<'_>) -> Result<Page, ApiError> {
     } };
     let body = html! {
         p { a href=(visit.link("/prices")) { "Flavors and prices" } " has the weights of the bill as plain numbers." }
+        @if let Some(it) = &tunnel_encryption {
+            p { "Tunnel encryption is " (it.state.replace('-', " ")) "." @for host in &it.behind { " Node " (host) "." } }
+        }
         (table("settings", &["Setting", ">Value", ">Default", "Actions"], rows))
     };
     Ok(Page::new("Settings", body).watching("setting").command("setting list"))

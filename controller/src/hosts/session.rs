@@ -359,7 +359,9 @@ async fn describe(core: &Core, node: NodeId, survey: &Survey) -> Result<(), ApiE
     let mut survey = survey.clone();
     survey.lower_to(core.replica.read(|state| state.quorum().level));
     let survey = survey.bounded();
-    let is_news = |state: &State| state.surveys().get(&node).unwrap_or(&Survey::default()) != &survey;
+    let is_news = |state: &State| {
+        state.surveys().get(&node).unwrap_or(&Survey::default()) != &state.with_checked_key(node, survey.clone())
+    };
     if core.replica.read(|state| state.knows_hardware() && is_news(state)) {
         let command = Command::Host(HostCommand::Describe { node, survey });
         patiently(|| core.propose(Actor::Node(node), command.clone())).await?.applied?;

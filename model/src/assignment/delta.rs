@@ -41,6 +41,7 @@ pub struct AssignmentDelta {
     pub storage: DesiredStorage,
     /// The session began with what the host had. So its first delta builds on that too.
     pub is_resumed: bool,
+    pub encryption: crate::encryption::DesiredEncryption,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -153,7 +154,7 @@ impl State {
         let node = self.nodes().get(&id)?;
         let vms = self.assigned_vms(id);
         let mut nics = self.nics(node, &vms);
-        let port = self.setting(crate::setting::TUNNEL_PORT);
+        let tunnels = (self.setting(crate::setting::TUNNEL_PORT), self.encrypted_mtu(node));
         // Compare hashes, so that the hundreds of tunnels of an unchanged network are not looked up.
         let networks = nics.iter().map(|(network, nics)| {
             let (hosts, names) = (self.hosts_hash(*network), self.names_hash(*network));
@@ -161,7 +162,7 @@ impl State {
             let router = self.desired_router(id, *network, nics);
             let row =
                 self.networks().get(network).map(|it| (it.vni, it.range, it.range6, it.mtu, &it.name, &it.outside));
-            (*network, hash((VERSION, row, port, nics, hosts, names, groups, router)))
+            (*network, hash((VERSION, row, tunnels, nics, hosts, names, groups, router)))
         });
         let (gone, new) = known.networks.renew(networks.collect());
         nics.retain(|network, _| new.contains(network));
@@ -213,6 +214,7 @@ impl State {
             awaited: self.awaited(id),
             rebuilding: self.quorum().rebuilding.is_some(),
             storage: self.desired_storage(node),
+            encryption: self.desired_encryption(),
         }
     }
 }
@@ -239,6 +241,7 @@ impl AssignmentDelta {
             awaited: self.awaited,
             rebuilding: self.rebuilding,
             storage: self.storage,
+            encryption: self.encryption,
         }
         .with_services()
     }

@@ -10,13 +10,13 @@ use std::{
 };
 
 use super::{Named, delta::hash};
-use crate::{NetworkId, NodeId, State};
+use crate::{NetworkId, NodeId, State, encryption::PublicKey};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Common {
     pub names: Arc<[Named]>,
-    /// The hosts and their underlay addresses. Lost hosts are left out: their VMs may be elsewhere by now.
-    pub hosts: Arc<[(NodeId, IpAddr)]>,
+    /// The hosts, their underlay addresses and their keys. Lost hosts are left out: their VMs may be elsewhere by now.
+    pub hosts: Arc<[(NodeId, IpAddr, Option<PublicKey>)]>,
 }
 
 /// Holds each network's names and hosts, with the hashes of what they were made from.
@@ -59,17 +59,19 @@ impl State {
         Common { names: self.named_in(network), hosts: self.hosts_in(network) }
     }
 
-    /// Returns a hash that changes when the network's hosts or their addresses do.
+    /// Returns a hash that changes when the network's hosts, their addresses or their keys do.
     pub(crate) fn hosts_hash(&self, network: NetworkId) -> u64 {
-        hash((self.index.underlays_hash, self.index.members_hash.get(&network)))
+        hash((self.index.underlays_hash, self.index.offers.keys_hash, self.index.members_hash.get(&network)))
     }
 
     fn named_in(&self, network: NetworkId) -> Arc<[Named]> {
         self.names_in(network).map(|(ip, name)| Named { ip, hostname: name.into() }).collect()
     }
 
-    fn hosts_in(&self, network: NetworkId) -> Arc<[(NodeId, IpAddr)]> {
-        self.members(network).filter_map(|host| Some((host, *self.index.underlays.get(&host)?))).collect()
+    fn hosts_in(&self, network: NetworkId) -> Arc<[(NodeId, IpAddr, Option<PublicKey>)]> {
+        self.members(network)
+            .filter_map(|host| Some((host, *self.index.underlays.get(&host)?, self.tunnel_key(host))))
+            .collect()
     }
 }
 

@@ -21,8 +21,16 @@ pub fn of_node(state: &State, node: &Node) -> Health {
     health
         .and(super::applied::of_node(state, node))
         .and(of_survey(state, node))
+        .and(of_encryption(state, node))
         .and(of_promises(state, node))
         .and(of_arrivals(state, node))
+}
+
+fn of_encryption(state: &State, node: &Node) -> Health {
+    let Some(fault) = state.encryption_fault(node.id) else { return Health::default() };
+    Health::new(Grade::Degraded, format!("it {fault}"))
+        .remedy("Run 'trefoil doctor' on it. It needs a kernel with the module wireguard.")
+        .alert(crate::encryption::ALERT, node.id, format!("Node {} {fault}.", node.name))
 }
 
 fn of_arrivals(state: &State, node: &Node) -> Health {

@@ -247,6 +247,8 @@ pub struct Survey {
     pub has_bucket: bool,
     /// KVM has worked on the host. `apply` sets this.
     pub had_kvm: bool,
+    /// `None` from an agent that has no assignment yet, and in a cloud that has never encrypted its tunnels.
+    pub encryption: Option<crate::encryption::EncryptionReport>,
 }
 
 impl Survey {
@@ -305,6 +307,11 @@ impl Survey {
             },
             problems: self.problems.iter().take(Self::MOST_PROBLEMS).map(problem).collect(),
             unapplied: self.unapplied.iter().take(Self::MOST_UNAPPLIED).map(unapplied).collect(),
+            encryption: self.encryption.as_ref().map(|it| crate::encryption::EncryptionReport {
+                failure: text(&it.failure),
+                silent: it.silent.iter().take(crate::encryption::MAX_NAMED).copied().collect(),
+                ..*it
+            }),
             ..*self
         }
     }

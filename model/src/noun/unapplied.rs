@@ -62,6 +62,7 @@ impl fmt::Display for Unapplied {
 impl Survey {
     /// Turns what a cloud at this feature level cannot store into problems. Its older hosts answer no probes of tunnels.
     pub fn lower_to(&mut self, cloud_level: u32) {
+        self.encryption.take_if(|_| cloud_level < level::TUNNELS);
         if cloud_level < level::DEVICES {
             let unapplied = std::mem::take(&mut self.unapplied);
             *self = Self { unapplied, ..std::mem::take(self).of_level_2() };

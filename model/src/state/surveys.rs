@@ -8,6 +8,7 @@ use std::{
 use super::{State, forget};
 use crate::{
     Hardware, HardwareChoice, HardwareKind, HypervisorKind, NodeId, Offer, Survey,
+    assignment::delta,
     cpu::{CpuFlags, Ranked},
 };
 
@@ -22,6 +23,9 @@ pub(crate) struct Offers {
     by_uuid: BTreeMap<String, BTreeSet<NodeId>>,
     /// The hosts that have not applied something.
     pub(crate) behind: BTreeSet<NodeId>,
+    pub(crate) by_key: BTreeMap<crate::encryption::PublicKey, NodeId>,
+    /// Hash of `by_key`, independent of its order.
+    pub(crate) keys_hash: u64,
 }
 
 impl Offers {
@@ -31,6 +35,10 @@ impl Offers {
         self.classes.entry(class.clone()).or_default().insert(node);
         self.class_of.insert(node, class);
         self.behind.extend((!survey.unapplied.is_empty()).then_some(node));
+        if let Some(key) = survey.encryption.as_ref().and_then(|it| it.key) {
+            self.by_key.insert(key, node);
+            self.keys_hash ^= delta::hash((key, node));
+        }
         if !survey.offer.uuid.is_empty() {
             self.by_uuid.entry(survey.offer.uuid.clone()).or_default().insert(node);
         }
@@ -38,6 +46,10 @@ impl Offers {
 
     fn remove(&mut self, node: NodeId, survey: &Survey) {
         self.behind.remove(&node);
+        if let Some(key) = survey.encryption.as_ref().and_then(|it| it.key) {
+            self.by_key.remove(&key);
+            self.keys_hash ^= delta::hash((key, node));
+        }
         if let Some(class) = self.class_of.remove(&node) {
             forget(&mut self.classes, class, node);
         }

@@ -64,6 +64,7 @@ mod tests {
             leaving: Default::default(),
             awaited: Default::default(),
             rebuilding: false,
+            encryption: Default::default(),
             storage: Default::default(),
         };
         let mut observed = Observed { now_millis: 10 * super::super::IMAGE_IDLE_MILLIS, ..Observed::default() };

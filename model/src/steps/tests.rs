@@ -77,6 +77,7 @@ fn network(vni: u32) -> DesiredNetwork {
         network,
         vni,
         tunnel_port: 4789,
+        encryption: Default::default(),
         router: Default::default(),
         range,
         peers,
@@ -106,6 +107,7 @@ pub(super) fn desired(vms: Vec<DesiredVm>) -> Assignment {
         leaving: BTreeMap::new(),
         awaited: Default::default(),
         rebuilding: false,
+        encryption: Default::default(),
         storage: Default::default(),
     }
 }

@@ -165,6 +165,7 @@ fn all_new(whole: Assignment) -> AssignmentDelta {
         awaited,
         rebuilding,
         storage,
+        encryption,
     } = whole;
     let vms = Pieces { new: vms, ..Pieces::default() };
     let networks = Pieces { new: networks, ..Pieces::default() };
@@ -183,6 +184,7 @@ fn all_new(whole: Assignment) -> AssignmentDelta {
         awaited,
         rebuilding,
         storage,
+        encryption,
     }
 }
 

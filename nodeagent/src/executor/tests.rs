@@ -69,6 +69,7 @@ fn assignment(generation: u64, vms: Vec<DesiredVm>) -> Arc<Assignment> {
         leaving: BTreeMap::new(),
         awaited: Default::default(),
         rebuilding: false,
+        encryption: Default::default(),
         storage: Default::default(),
     })
 }
@@ -78,6 +79,7 @@ fn network() -> DesiredNetwork {
         network: NetworkId(1),
         vni: 100,
         tunnel_port: 4789,
+        encryption: Default::default(),
         router: Default::default(),
         range: "10.0.0.0/24".parse().unwrap(),
         outside: Outside::Nat,

@@ -34,6 +34,7 @@ pub fn desired(id: u32, lasts: &[u8], peers: &[IpAddr]) -> DesiredNetwork {
         network: NetworkId(id.into()),
         vni: id + 4095,
         tunnel_port: 4789,
+        encryption: Default::default(),
         router: Default::default(),
         range: "10.0.0.0/24".parse().expect("a good range"),
         outside: Outside::Isolated,
@@ -117,6 +118,7 @@ pub fn assignment() -> Assignment {
         leaving: BTreeMap::new(),
         awaited: BTreeSet::new(),
         rebuilding: false,
+        encryption: Default::default(),
         storage: Default::default(),
     }
 }

@@ -28,7 +28,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use model::{Attachment, KernelFeature, NetworkId, Outside, Wiring, assignment::DesiredNetwork};
+use model::{
+    Attachment, KernelFeature, NetworkId, Outside, Wiring,
+    assignment::DesiredNetwork,
+    encryption::{DesiredEncryption, EncryptionReport},
+};
 use rtnetlink::packet_route::link::InfoKind;
 use tokio::{
     net::TcpListener,
@@ -38,6 +42,7 @@ use tokio::{
 use super::{CloudTag, Findings, Network, NetworkError, ObservedNetwork, Pending, Result, vxlan_overhead};
 pub(crate) use claim::unannounced;
 pub(crate) use dhcp::configurations as dhcp_configurations;
+pub use encryption::stage_in_kernel;
 use namespace::Namespace;
 use netlink::{Held, Link, Listing, Netlink};
 pub use services::directed_vips;
@@ -47,6 +52,7 @@ mod claim;
 mod conntrack;
 mod dhcp;
 mod egress;
+mod encryption;
 mod firewall;
 mod format0;
 mod gateway;
@@ -102,6 +108,7 @@ pub struct LinuxNetwork {
     had_default_route: AtomicBool,
     fail_closed: Mutex<firewall::FailClosed>,
     paths: std::sync::Mutex<paths::Paths>,
+    encryption: encryption::Encryption,
 }
 
 /// How a network on the host differs from its desired state.
@@ -138,6 +145,7 @@ impl LinuxNetwork {
             had_default_route: AtomicBool::new(false),
             fail_closed: Mutex::default(),
             paths: std::sync::Mutex::default(),
+            encryption: encryption::Encryption::default(),
         })
     }
 
@@ -146,6 +154,7 @@ impl LinuxNetwork {
         let _host = lock_host().await.map_err(failed("lock the networks of this host"))?;
         let links = self.netlink.links().await?;
         segment::check_port(&links, &names, desired)?;
+        self.protect_tunnels().await?;
         let mtu = self.mtu_of(desired, &links);
         let device_mtu = self.device_mtu(desired, &links, mtu);
         segment::Bridge { netlink: &self.netlink, names: &names, mtu: device_mtu }.ensure().await?;
@@ -355,6 +364,12 @@ impl Network for LinuxNetwork {
     }
     fn ensure<'a>(&'a self, desired: &'a DesiredNetwork, local: IpAddr) -> Pending<'a, ()> {
         Box::pin(self.in_turn(format!("make network {}", desired.network), self.change(desired, local)))
+    }
+    fn set_encryption(&self, desired: DesiredEncryption, networks: &[DesiredNetwork]) {
+        self.want_encryption(desired, networks);
+    }
+    fn reconcile_encryption(&self) -> Pending<'_, Option<EncryptionReport>> {
+        Box::pin(async { Ok(self.keep_encryption().await) })
     }
     fn flushed(&self) -> Pending<'_, ()> {
         Box::pin(self.until_flushed())

@@ -2,8 +2,11 @@
 
 use std::{collections::BTreeMap, future::ready, net::IpAddr, sync::Mutex};
 
-use model::{DesiredNetwork, NetworkId, Wiring};
-use tokio::net::TcpListener;
+use model::{
+    DesiredNetwork, NetworkId, Wiring,
+    encryption::{DesiredEncryption, EncryptionReport, PublicKey, Stage},
+};
+use tokio::{net::TcpListener, sync::Notify};
 
 use super::{Network, ObservedNetwork, Pending, vxlan_overhead};
 use crate::effect_log::EffectLog;
@@ -20,6 +23,8 @@ const INTERFACE: &str = "eth1";
 pub struct SimulatedNetwork {
     made: Mutex<BTreeMap<NetworkId, Made>>,
     effects: EffectLog,
+    encryption: Mutex<EncryptionReport>,
+    encryption_changed: Notify,
 }
 
 struct Made {
@@ -82,6 +87,22 @@ impl Network for SimulatedNetwork {
         desired.router.claims.iter().for_each(|(address, epoch)| self.effects.claim(*address, *epoch));
         self.made().insert(desired.network, Made { desired: desired.clone(), whole: true });
         Box::pin(ready(Ok(())))
+    }
+    fn set_encryption(&self, desired: DesiredEncryption, _networks: &[DesiredNetwork]) {
+        let mut report = self.encryption.lock().expect("nothing panics while it holds the report");
+        if std::mem::replace(&mut report.step, desired.step) != desired.step {
+            let mut key = [0; 32];
+            let new = getrandom::fill(&mut key).ok().map(|()| PublicKey(key));
+            report.key = report.key.or(new).filter(|_| desired.stage != Stage::Off);
+            self.encryption_changed.notify_one();
+        }
+    }
+    fn reconcile_encryption(&self) -> Pending<'_, Option<EncryptionReport>> {
+        Box::pin(async {
+            self.encryption_changed.notified().await;
+            let report = self.encryption.lock().expect("nothing panics while it holds the report").clone();
+            Ok(Some(report).filter(|it| it.step != 0))
+        })
     }
     fn listen(&self, _network: NetworkId, _known: Option<u64>) -> Pending<'_, Option<(u64, TcpListener)>> {
         Box::pin(ready(Ok(None)))

@@ -23,6 +23,7 @@ pub use files::{Key, Monitor};
 use session::Session;
 
 mod daemons;
+mod encryption;
 mod export;
 mod fence;
 mod files;
@@ -218,6 +219,10 @@ impl Pool for Rbd {
 
     fn ask(&self, host: &str, noout: Option<bool>) -> Result<api::proto::AskCephReply> {
         health::ask(&Session::impatient(self)?, host, noout)
+    }
+
+    fn clear_traffic(&self) -> Result<Vec<String>> {
+        encryption::clear_traffic(&Session::impatient(self)?)
     }
 
     fn daemons(&self) -> Result<api::proto::CephDaemons> {

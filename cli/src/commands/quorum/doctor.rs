@@ -24,8 +24,10 @@ use crate::{
 #[cfg(feature = "agent")]
 mod agent;
 #[cfg(feature = "agent")]
+mod encryption;
+#[cfg(feature = "agent")]
 mod guest;
-mod host;
+pub(super) mod host;
 #[cfg(feature = "agent")]
 mod pool;
 #[cfg(feature = "agent")]
@@ -135,6 +137,10 @@ pub async fn run(
         return conclude(&guest::run(&args.trial, &agent::directory(&args.data), context).await?, format);
     }
     let mut checks = of_machine(!args.agent, !args.controller, &args.data);
+    #[cfg(feature = "agent")]
+    if !args.controller {
+        checks.extend(encryption::all(&agent::directory(&args.data)));
+    }
     for address in &args.peer {
         checks.push(Check::new("peer", peer(address, (!args.agent).then_some(&args.data)).await));
     }

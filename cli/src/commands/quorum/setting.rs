@@ -1,9 +1,11 @@
 //! `trefoil setting`: values that an operator may change while the cloud runs.
 
+use std::time::{Duration, Instant};
+
 use api::{
     TEXT_SETTINGS,
     error::ApiError,
-    proto::{Setting, TextSetting},
+    proto::{Setting, TextSetting, TunnelEncryption},
 };
 use clap::Subcommand;
 
@@ -11,6 +13,10 @@ use crate::{
     context::{Context, change, read},
     output::Rows,
 };
+
+pub const TUNNEL_ENCRYPTION: &str = "tunnel-encryption";
+/// How long `set` follows a switch of the encryption. Hosts give up on a silent peer after half of that.
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Subcommand)]
 pub enum SettingCommand {
@@ -36,7 +42,9 @@ pub async fn run(command: SettingCommand, context: &Context) -> Result<(), ApiEr
         SettingCommand::Set { name, value } => {
             let value = number(&name, &value).map_err(ApiError::invalid)?;
             let setting = change!(context, set_setting, Setting { name, value, ..Setting::default() })?;
-            context.print(&setting, || format!("{} {}", setting.name, setting.value))
+            let is_switch = [TUNNEL_ENCRYPTION, "tunnel-encryption-force"].contains(&setting.name.as_str());
+            let progress = if is_switch { encryption_text(&follow_switch(context).await?) } else { String::new() };
+            context.print(&setting, || format!("{} {}{progress}", setting.name, setting.value))
         }
         SettingCommand::List => {
             let reply = read!(context, list_settings, context.whole_list())?;
@@ -55,10 +63,38 @@ pub async fn run(command: SettingCommand, context: &Context) -> Result<(), ApiEr
                 vec![name, value, default_value, "a name".into(), about]
             };
             let rows = reply.settings.iter().map(row).chain(reply.text_settings.iter().map(text_row));
-            let table = || Rows::new(header, rows).render(None);
+            let progress = reply.tunnel_encryption.as_ref().filter(|it| !is_settled(it)).map(encryption_text);
+            let table = || Rows::new(header, rows).render(None) + &progress.unwrap_or_default();
             context.print(&crate::commands::former::with_former_settings(&reply), table)
         }
     }
+}
+
+fn is_settled(encryption: &TunnelEncryption) -> bool {
+    !encryption.state.starts_with("switching") && encryption.behind.is_empty()
+}
+
+/// Waits for the end of the switch, or returns how far it has come.
+async fn follow_switch(context: &Context) -> Result<TunnelEncryption, ApiError> {
+    let began = Instant::now();
+    loop {
+        let found = read!(context, list_settings, context.whole_list())?.tunnel_encryption.unwrap_or_default();
+        if is_settled(&found) || began.elapsed() > SWITCH_TIMEOUT {
+            return Ok(found);
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+fn encryption_text(TunnelEncryption { state, behind }: &TunnelEncryption) -> String {
+    let hosts: String = behind.iter().map(|it| format!("\n  {}", crate::output::printable(it))).collect();
+    let hint = match state.starts_with("switching") {
+        true => {
+            "\nThe switch goes on by itself. 'trefoil setting set tunnel-encryption-force 1' leaves these hosts behind."
+        }
+        false => "",
+    };
+    format!("\nTunnel encryption is {}.{hosts}{hint}", state.replace('-', " "))
 }
 
 /// Reads a value. A bare number has the unit that the setting's name ends in; a size or a duration may have any other.

@@ -80,6 +80,9 @@ pub struct SetupArgs {
     /// Make this machine only a controller
     #[arg(long)]
     no_host: bool,
+    /// Encrypt the tunnels between all hosts of the cloud with WireGuard (the setting tunnel-encryption)
+    #[arg(long)]
+    encrypt_tunnels: bool,
     /// Give root an operator's client also if this machine becomes only a host
     #[arg(long)]
     keep_access: bool,
@@ -163,6 +166,10 @@ async fn set_up(
         storage::check(&args.storage, None)?;
     }
     examine(may_control || before.controller.is_some(), args, format, report)?;
+    if args.encrypt_tunnels && !args.no_host && !args.force && doctor::host::lacks_wireguard().unwrap_or(false) {
+        let message = "--encrypt-tunnels needs WireGuard, which this kernel lacks; try 'modprobe wireguard'";
+        return Err(ErrorCode::Precondition.error(message).into());
+    }
     if founds {
         let address = address::choose(args.address, "--address", &[], report)?;
         args.site.from_offsite.iter().for_each(|_| eprintln!("reading the restore point"));
@@ -183,6 +190,9 @@ async fn set_up(
     }
     if !founds {
         storage::check_in_cloud(&args.storage, context).await?;
+    }
+    if args.encrypt_tunnels {
+        encrypt_tunnels(context, report).await?;
     }
     let joins = roles::Joins { args, machine: &machine, name: &name, context };
     if machine.controller.is_none() && may_control && joins.controller(report).await? {
@@ -222,6 +232,16 @@ async fn set_up(
         let timing = if args.timing() == "lan" { String::new() } else { format!(" --timing {}", args.timing()) };
         report.join_command = Some(invitation::issue(INVITATION, context).await?.command + &timing);
         (report.recovery_key, report.point_at_millis) = (made.recovery_key, made.point_at_millis);
+    }
+    Ok(())
+}
+
+async fn encrypt_tunnels(context: &Context, report: &mut Report) -> Result<()> {
+    let name = super::setting::TUNNEL_ENCRYPTION;
+    let settings = read!(context, list_settings, context.whole_list())?.settings;
+    if !settings.iter().any(|it| it.name == name && it.value == 1) {
+        step!(context, set_setting, api::proto::Setting { name: name.into(), value: 1, ..Default::default() })?;
+        report.did(format!("set {name} to 1"));
     }
     Ok(())
 }

@@ -49,12 +49,21 @@ impl Service {
 
     pub(in crate::service) async fn setting_list(
         &self,
-        _: Call<proto::ListRequest>,
+        call: Call<proto::ListRequest>,
     ) -> Result<proto::ListSettingsReply, ApiError> {
+        let is_present = crate::core::history::current().is_none();
+        let encryption = |state: &State| {
+            let model::encryption::Status { state, behind } = state.encryption_status();
+            proto::TunnelEncryption {
+                state: state.into(),
+                behind: if call.caller.sees_all() { behind } else { Vec::new() },
+            }
+        };
         let look = |state: &State| proto::ListSettingsReply {
             next: String::new(),
             settings: setting::SETTINGS.iter().map(|known| shown_setting(known, state.setting(known.name))).collect(),
             text_settings: crate::service::machines::hardware::settings(state),
+            tunnel_encryption: is_present.then(|| encryption(state)),
         };
         Ok(self.core.read(Freshness::Linearizable, look).await?.0)
     }

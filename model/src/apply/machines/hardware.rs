@@ -24,7 +24,11 @@ impl State {
         let is_wanted = self.knows(level::DEVICES) && survey.offer.accelerator != crate::Accelerator::Qemu;
         // Only a survey without KVM has the mark, so that any other equals the one that its host sends again.
         let had_kvm = is_wanted && !has_kvm(survey) && self.surveys.get(&node).is_some_and(has_kvm);
-        self.put_survey(node, Some(Survey { had_kvm, ..survey.bounded() }));
+        let key = self.tunnel_key(node);
+        self.put_survey(node, Some(Survey { had_kvm, ..self.with_checked_key(node, survey.bounded()) }));
+        if key != self.tunnel_key(node) {
+            self.renumber_neighbours(node);
+        }
         Ok(Reply::Done)
     }
 

@@ -66,7 +66,7 @@ impl State {
             self.check_bridge(range, bridge, None)?;
         }
         self.check_range(range, outside)?;
-        let mtu = if outside.bridge().is_some() { 0 } else { self.common_mtu() };
+        let mtu = if outside.bridge().is_some() { 0 } else { self.mtu_for_new_network(self.common_mtu()) };
         range6.map_or(Ok(()), |range6| self.check_range6(tenant, range6, outside))?;
         let Some(vni) = self.next_vni() else {
             let limit = self.vnis().count() as u64;

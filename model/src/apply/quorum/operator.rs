@@ -153,6 +153,10 @@ impl State {
                 format!("{} while the cloud has networks", self.setting(name)),
             ));
         }
+        self.check_encryption_setting(setting.name, value)?;
+        if name == setting::TUNNEL_ENCRYPTION && value != self.setting(name) {
+            self.settings.put(setting::TUNNEL_ENCRYPTION_FORCE.into(), 0);
+        }
         if name == setting::DISK_IOPS {
             check::disk_limit(DiskLimit { operations: value, bytes: 0 })?;
         }

@@ -273,7 +273,7 @@ impl State {
         }
     }
 
-    pub(in crate::apply) fn renumber_all(&mut self) {
+    pub(crate) fn renumber_all(&mut self) {
         let nodes: Vec<NodeId> = self.nodes.iter().map(|(id, _)| *id).collect();
         nodes.into_iter().for_each(|id| self.renumber_node(id));
     }

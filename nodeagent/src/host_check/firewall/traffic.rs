@@ -119,7 +119,9 @@ impl Host {
             let (source, destination, port) = (Some(*peer), Some(*local), Some(*port));
             let packet =
                 Packet { hook, family, source, destination, protocol: "udp", port, state, ..forwarded(device, "") };
-            add("the tunnels from other hosts", packet);
+            let decrypted = self.devices.iter().find(|name| name.starts_with("tfk"));
+            let decrypted = decrypted.map(|from| Packet { from: from.clone(), ..packet.clone() });
+            [packet].into_iter().chain(decrypted).for_each(|packet| add("the tunnels from other hosts", packet));
         }
         all
     }

@@ -107,6 +107,7 @@ async fn a_bucket_that_hides_missing_objects_is_named_and_its_lost_replica_stops
         awaited,
         rebuilding,
         storage: Default::default(),
+        encryption: Default::default(),
     };
     bucket.obey(Some(assignment.into()));
     mock.state().requests.clear();

@@ -123,7 +123,7 @@ fn wanted(names: &Names, desired: &DesiredNetwork, mtu: u32) -> Vec<Piece> {
         pieces.push(chain(names, "inet", ("inbound", &names.egress), &ingress::on_host(&desired.router)));
     }
     let versions: &[_] = if desired.range6.is_some() { &[4, 6] } else { &[4] };
-    let overlay_mtu = desired.outside.bridge().is_none().then_some(mtu);
+    let overlay_mtu = desired.outside.bridge().is_none().then_some(desired.encryption.tcp_mtu(mtu));
     if let Some(mtu) = overlay_mtu {
         let rules: Vec<_> = versions.iter().map(|version| clamp_mss(*version, mtu)).collect();
         pieces.extend(["own", "admits"].map(|kind| chain(names, "bridge", (kind, &names.gateway), &rules)));

@@ -26,6 +26,8 @@ use tokio::{sync::Mutex, task::JoinHandle};
 
 use super::{super::Result, failed};
 
+pub mod policy;
+
 pub struct Netlink {
     handle: Handle,
     driver: JoinHandle<()>,

@@ -103,8 +103,9 @@ impl LinuxNetwork {
         let peers: BTreeSet<IpAddr> = peers.copied().filter(|peer| *peer != self.local).collect();
         let port = wanted.first().map_or(0, |desired| desired.tunnel_port);
         let silent = paths.probes.round(&kernel, &firewall::table(self.cloud), (self.local, port), &peers);
-        let blocked =
-            |peer| Unapplied { item: Item::Tunnel(peer), why: format!("probes at UDP port {port} get no answer") };
+        let inside = self.encryption.port_in_use().map(|outer| format!(", inside WireGuard at UDP port {outer},"));
+        let why = format!("probes at UDP port {port}{} get no answer", inside.unwrap_or_default());
+        let blocked = |peer| Unapplied { item: Item::Tunnel(peer), why: why.clone() };
         let taken = paths.taken.iter().map(|(ip, why)| Unapplied { item: Item::Address(*ip), why: why.clone() });
         let unapplied = taken.chain(silent.map_err(failed("probe the tunnels"))?.into_iter().map(blocked)).collect();
         let (over_limit, full) = egress::over_limit(&kernel, self.cloud).map_err(failed(READ))?;

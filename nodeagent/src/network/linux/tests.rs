@@ -22,6 +22,7 @@ mod cards;
 mod checksums;
 mod clouds;
 mod cost;
+mod encrypted;
 mod explained;
 mod firewalls;
 mod forged;

@@ -11,9 +11,11 @@ use std::{
 
 use super::nft::Ruleset;
 
-/// Each kind's set, and what follows a VXLAN header with the VNI 0.
-const ASK: (&str, &[u8; 4]) = ("asked", b"TFp?");
-const ANSWER: (&str, &[u8; 4]) = ("answered", b"TFp!");
+/// A kind of probe: its set, and what follows a VXLAN header with the VNI 0.
+pub type Kind = (&'static str, &'static [u8; 4]);
+
+const ASK: Kind = ("asked", b"TFp?");
+const ANSWER: Kind = ("answered", b"TFp!");
 /// Limits the peers that a host asks in one round, whatever the size of the cloud. The others take turns.
 const AT_ONCE: usize = 128;
 /// Rounds without an answer after which a peer is reported. An answer takes up to two.
@@ -30,14 +32,27 @@ pub fn sets(table: &str) -> String {
 }
 
 pub fn rules(port: u16) -> Vec<String> {
-    let note = |(set, word): (&str, &[u8; 4])| {
+    rules_for([ASK, ANSWER], port)
+}
+
+pub fn rules_for(kinds: [Kind; 2], port: u16) -> Vec<String> {
+    let note = |(set, word): Kind| {
         FAMILIES.map(|(ip, version)| {
             format!("@th,128,32 {} update @{set}{version} {{ {ip} saddr }} drop", u32::from_be_bytes(*word))
         })
     };
     let others =
         ["meta l4proto != udp accept".into(), "@th,96,32 != 0 accept".into(), format!("udp dport != {port} accept")];
-    others.into_iter().chain([ASK, ANSWER].into_iter().flat_map(note)).collect()
+    others.into_iter().chain(kinds.into_iter().flat_map(note)).collect()
+}
+
+/// Returns the hosts that have lately sent a probe of this kind to `local`.
+pub fn heard(kernel: &Ruleset, table: &str, (set, _): Kind, local: IpAddr) -> io::Result<Vec<IpAddr>> {
+    kernel.addresses(("inet", table), &format!("{set}{}", if local.is_ipv4() { 4 } else { 6 }))
+}
+
+pub fn payload((_, word): Kind) -> Vec<u8> {
+    [&[8, 0, 0, 0, 0, 0, 0, 0], &word[..]].concat()
 }
 
 #[derive(Default)]
@@ -57,16 +72,14 @@ impl Probes {
         (local, port): (IpAddr, u16),
         peers: &BTreeSet<IpAddr>,
     ) -> io::Result<Vec<IpAddr>> {
-        let heard =
-            |(set, _)| kernel.addresses(("inet", table), &format!("{set}{}", if local.is_ipv4() { 4 } else { 6 }));
+        let heard = |kind| heard(kernel, table, kind, local);
         self.choose(local, peers, &heard(ANSWER)?);
         let socket = UdpSocket::bind((local, 0))?;
         socket.set_nonblocking(true)?;
         // A probe that cannot be sent gets no answer, and shows in that way.
-        let send =
-            |word: &[u8], to: &IpAddr| drop(socket.send_to(&[&[8, 0, 0, 0, 0, 0, 0, 0], word].concat(), (*to, port)));
-        heard(ASK)?.iter().filter(|peer| peers.contains(peer)).for_each(|peer| send(ANSWER.1, peer));
-        self.asked.keys().for_each(|peer| send(ASK.1, peer));
+        let send = |kind, to: &IpAddr| drop(socket.send_to(&payload(kind), (*to, port)));
+        heard(ASK)?.iter().filter(|peer| peers.contains(peer)).for_each(|peer| send(ANSWER, peer));
+        self.asked.keys().for_each(|peer| send(ASK, peer));
         Ok(self.asked.iter().filter(|(_, rounds)| **rounds > PATIENCE).map(|(peer, _)| *peer).collect())
     }
 

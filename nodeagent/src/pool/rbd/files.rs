@@ -107,8 +107,14 @@ impl Files {
         options.retain(|name, value| {
             is_plain(name) && PASSED_ON.iter().any(|start| name.starts_with(start)) && !value.contains(['"', '\\'])
         });
+        // Ceph's own default prefers `crc`, which is clear. The second mode keeps a Ceph usable that refuses encryption.
+        options.entry("ms_client_mode".into()).or_insert_with(|| "secure crc".into());
         let configured_monitors = options.get("mon_host").cloned().unwrap_or_default();
         Ok(Self { user, key, configured_monitors, options })
+    }
+
+    pub fn option(&self, name: &str) -> Option<&str> {
+        self.options.get(name).map(String::as_str)
     }
 
     /// Adds the monitors that `mon_host` lacks. Those that are found in the DNS need none.

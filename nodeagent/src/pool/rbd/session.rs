@@ -113,6 +113,10 @@ impl<'a> Session<'a> {
         Ok(answer["fsid"].as_str().unwrap_or_default().into())
     }
 
+    pub fn option(&self, name: &str) -> Option<&str> {
+        self.files.option(name)
+    }
+
     pub fn configured_monitors(&self) -> &str {
         &self.files.configured_monitors
     }

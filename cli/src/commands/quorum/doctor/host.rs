@@ -201,6 +201,15 @@ pub(super) fn kernel() -> Finding {
     good("bridges, tunnels, taps, rules and NAT work")
 }
 
+/// Tries to make a WireGuard device in a temporary network namespace.
+pub(in crate::commands::quorum) fn lacks_wireguard() -> io::Result<bool> {
+    let tried = Command::new("unshare").args("--net ip link add try type wireguard".split(' ')).output()?;
+    match String::from_utf8_lossy(&tried.stderr).trim() {
+        said if said.starts_with("unshare:") => Err(io::Error::other(said.to_owned())),
+        _ => Ok(!tried.status.success()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::net::UnixListener;

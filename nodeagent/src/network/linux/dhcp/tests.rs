@@ -22,6 +22,7 @@ fn desired() -> DesiredNetwork {
         network: model::NetworkId(1),
         vni: 5,
         tunnel_port: 4789,
+        encryption: Default::default(),
         router: Default::default(),
         range: "10.0.0.0/24".parse().unwrap(),
         outside: Outside::Isolated,

@@ -14,7 +14,10 @@ use std::{
     thread,
 };
 
-use model::{DesiredNetwork, NetworkId};
+use model::{
+    DesiredNetwork, NetworkId,
+    encryption::{DesiredEncryption, EncryptionReport},
+};
 use nix::{
     mount::{MsFlags, mount},
     sched::{CloneFlags, unshare},
@@ -37,7 +40,7 @@ pub struct Host {
     pub thread: Pid,
     jobs: Sender<Job>,
     /// The switch's thread ends with the last host that is plugged into it.
-    _switch: Option<Arc<Host>>,
+    switch: Option<Arc<Host>>,
 }
 
 /// Creates hosts on one switch, at 10.77.0.11, 10.77.0.12 and so on. Prints the reason and returns `None` if this machine cannot
@@ -103,7 +106,11 @@ impl Host {
             tell.send(gettid()).expect("the test waits for its hosts");
             taken.iter().for_each(|job| job(&runtime));
         });
-        Self { underlay, thread: told.recv().expect("the host boots"), jobs, _switch: switch }
+        Self { underlay, thread: told.recv().expect("the host boots"), jobs, switch }
+    }
+
+    pub fn switch(&self) -> &Self {
+        self.switch.as_ref().expect("a host that is plugged in")
     }
 
     /// Runs `work` on the host, and panics here when it panics there.
@@ -200,6 +207,25 @@ impl<'a> Agent<'a> {
         let agent = Self { host, network: host.run(move || open(local)).into(), wanted };
         agent.reconcile();
         agent
+    }
+
+    /// Starts an agent that has no assignment yet.
+    pub fn idle(host: &'a Host) -> Self {
+        let local = host.underlay;
+        Self { host, network: host.run(move || open(local)).into(), wanted: Vec::new() }
+    }
+
+    pub fn follow(&mut self, assignment: model::Assignment) -> Option<EncryptionReport> {
+        self.wanted = assignment.networks;
+        self.encrypt(assignment.encryption)
+    }
+
+    /// Makes the networks before the encryption has its own turn, which is the harder order.
+    pub fn encrypt(&self, desired: DesiredEncryption) -> Option<EncryptionReport> {
+        self.network.set_encryption(desired, &self.wanted);
+        self.reconcile();
+        let network = self.network.clone();
+        self.host.run(async move || network.reconcile_encryption().await.unwrap())
     }
 
     /// Makes what a scan finds incomplete, which must be enough. Returns how many networks that were.

@@ -67,6 +67,7 @@ fn a_guest_gets_no_secret_and_no_timeout_for_its_requests() {
     let conf = files.guest_conf();
     assert!(conf.contains("ms_client_mode = \"secure\"\n") && conf.ends_with("osd_op_timeout = 0\n"), "{conf}");
     assert!(!conf.contains(KEY) && !conf.contains("hidden") && !conf.contains('5'), "{conf}");
+    assert!(with(CONF, &keyring("trefoil")).unwrap().guest_conf().contains("ms_client_mode = \"secure crc\"\n"));
     assert!(format!("{files:?}").contains("Key(..)"));
 }
 

@@ -303,7 +303,11 @@ impl Cloud {
     fn apply(&mut self, command: Command) -> Applied {
         let actor = match &command {
             _ if command.right() == Right::Controller => Actor::System,
-            Command::Host(HostCommand::Attach { node, .. } | HostCommand::Report { node, .. }) => Actor::Node(*node),
+            Command::Host(
+                HostCommand::Attach { node, .. }
+                | HostCommand::Report { node, .. }
+                | HostCommand::Describe { node, .. },
+            ) => Actor::Node(*node),
             _ => Actor::User { name: "root".into(), role: Role::Operator },
         };
         self.index += 1;
