@@ -22,6 +22,9 @@ pub const SUBJECT_KEY: &str = "trefoil-subject";
 /// The subject of the errors about too few floating IPs.
 pub const FLOATING_IPS: &str = "floating IPs";
 
+/// The subject of an error of this process's own connection.
+const CONNECTION: &str = "connection";
+
 /// Longest message, in characters. A character may take twelve bytes on the wire, and the metadata of a response is limited to 16
 /// kB.
 const MOST_CHARS: usize = 1000;
@@ -136,6 +139,17 @@ impl ApiError {
     /// Returns the word for what is invalid, or has reached its quota; empty if there is none.
     pub fn subject_word(&self) -> &str {
         self.subject.as_deref().map_or("", |subject| &subject.word)
+    }
+
+    /// Marks an error as that of a connection which was refused or stayed silent.
+    #[must_use]
+    pub(crate) fn of_connection(self) -> Self {
+        self.with_subject("", CONNECTION)
+    }
+
+    /// Tells whether no server has answered. The mark is not sent, so a server's own failure to reach another lacks it.
+    pub fn is_unreachable(&self) -> bool {
+        self.subject.as_deref().is_some_and(|it| it.word.is_empty() && it.value == CONNECTION)
     }
 
     /// Gives a `precondition` its detail.
@@ -273,7 +287,7 @@ impl From<Status> for ApiError {
 fn from_transport(status: &Status) -> ApiError {
     let (message, never_connected) = with_causes(status);
     if never_connected {
-        return ErrorCode::Unavailable.error(message);
+        return ErrorCode::Unavailable.error(message.replace(": transport error", "")).of_connection();
     }
     match status.code() {
         // The connection broke, or an answer did not come: the request may have been carried out. Tonic also says

@@ -125,7 +125,7 @@ pub const GROUPS: [Group; 7] = [
             &[("settings", "Settings")],
         ],
     },
-    Group { heading: "On this machine", commands: "controller agent lab completion man", entries: &[] },
+    Group { heading: "On this server", commands: "controller agent lab completion man", entries: &[] },
 ];
 
 /// The groups of the verbs of `vm`.

@@ -20,7 +20,7 @@ pub struct Global {
     /// The cloud's CA certificate, a file or the PEM text [TREFOIL_CA]
     #[arg(long, global = true, value_name = "PEM")]
     pub ca: Option<String>,
-    /// User's token; other users of this machine can see it in the process list [TREFOIL_TOKEN]
+    /// User's token; other users of this computer can see it in the process list [TREFOIL_TOKEN]
     #[arg(long, global = true, value_name = "TOKEN")]
     pub token: Option<String>,
     /// Tenant, name or id; a member may leave it out [TREFOIL_TENANT]

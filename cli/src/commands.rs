@@ -53,7 +53,7 @@ pub enum Command {
     /// Tenant networks
     #[command(subcommand)]
     Network(networks::network::NetworkCommand),
-    /// Parts of a routed network's range, each with its own way out
+    /// Parts of a routed network's range, each with its own default route
     #[command(subcommand)]
     Subnet(networks::subnet::SubnetCommand),
     /// The default routes of subnets
@@ -71,13 +71,13 @@ pub enum Command {
     /// Groups of like machines that the cloud creates, replaces and deletes
     #[command(subcommand)]
     ScalingGroup(balancing::scaling_group::ScalingGroupCommand),
-    /// Rules for the traffic that machines let in
+    /// Firewall rules for the inbound and outbound traffic of machines
     #[command(subcommand)]
     SecurityGroup(networks::security_group::SecurityGroupCommand),
     /// Addresses that make machines reachable from outside
     #[command(subcommand)]
     FloatingIp(networks::floating_ip::FloatingIpCommand),
-    /// The ways out of networks: hosts that route for them, internet gateways and NAT gateways
+    /// Outbound access of networks: hosts that route for them, internet gateways and NAT gateways
     #[command(subcommand)]
     Gateway(networks::gateway::GatewayCommand),
     /// Hosts that run machines
@@ -92,7 +92,7 @@ pub enum Command {
     /// Users and their roles
     #[command(subcommand)]
     User(tenants::user::UserCommand),
-    /// Tokens with fewer rights or an expiry time
+    /// Tokens with fewer permissions or an expiry time
     #[command(subcommand)]
     Token(tenants::token::TokenCommand),
     /// Signs in through the web console, for twelve hours; the session is saved in the configuration file
@@ -104,7 +104,7 @@ pub enum Command {
     /// GPUs and other devices that nodes hand to machines
     #[command(subcommand)]
     DeviceClass(machines::device_class::DeviceClassCommand),
-    /// A bucket from which the whole cloud can be restored
+    /// Disaster recovery: a bucket from which the whole cloud can be restored
     #[command(subcommand)]
     Offsite(storage::offsite::OffsiteCommand),
     /// Where alerts are sent: mail, webhooks, Alertmanager, pings
@@ -133,7 +133,7 @@ pub enum Command {
     /// Settings that operators can change while the cloud runs
     #[command(subcommand)]
     Setting(quorum::setting::SettingCommand),
-    /// Lost nodes, waiting machines and automatic recovery
+    /// High availability: lost nodes, waiting machines and automatic recovery
     #[command(subcommand)]
     Recovery(machines::recovery::RecoveryCommand),
     /// Disks that nodes set aside, because their machines were re-created elsewhere or were unknown
@@ -148,17 +148,17 @@ pub enum Command {
     /// The certificate authority of controllers and hosts
     #[command(subcommand)]
     Authority(quorum::authority::AuthorityCommand),
-    /// Makes this machine a controller and a host: of a new cloud, or with --join of an existing one (root)
+    /// Makes this server a controller and a host: of a new cloud, or with --join of an existing one (root)
     ///
     /// It asks nothing. After a failure, run the same command again: it does only what is still missing.
     #[cfg(all(feature = "controller", feature = "agent"))]
     #[command(after_help = quorum::setup::EXAMPLES)]
     Setup(quorum::setup::SetupArgs),
-    /// Checks that this machine is fit to be a controller and a host, and says what to fix
+    /// Checks that this server is fit to be a controller and a host, and says what to fix
     #[cfg(any(feature = "controller", feature = "agent"))]
     #[command(after_help = "Examples:\n  trefoil doctor --agent\n  trefoil doctor --guest")]
     Doctor(quorum::doctor::DoctorArgs),
-    /// Sets up or runs a controller on this machine
+    /// Sets up or runs a controller on this server
     #[cfg(feature = "controller")]
     #[command(subcommand)]
     Controller(quorum::controller::ControllerCommand),
@@ -182,6 +182,20 @@ impl Command {
         }
     }
 
+    /// Returns true for commands that take the controllers and the token from the client's configuration.
+    fn is_client(&self) -> bool {
+        match self {
+            #[cfg(all(feature = "controller", feature = "agent"))]
+            Self::Setup(_) => false,
+            #[cfg(feature = "controller")]
+            Self::Controller(_) => false,
+            #[cfg(feature = "agent")]
+            Self::Agent(_) => false,
+            Self::Login(_) => false,
+            _ => true,
+        }
+    }
+
     pub fn logs_json(&self) -> bool {
         match self {
             #[cfg(feature = "controller")]
@@ -202,7 +216,11 @@ pub fn run(
     global: &Global,
     format: Format,
 ) -> std::pin::Pin<Box<dyn Future<Output = Result<(), ApiError>> + '_>> {
-    Box::pin(dispatch(command, global, format))
+    let is_client = command.is_client();
+    Box::pin(async move {
+        let outcome = dispatch(command, global, format).await;
+        outcome.map_err(|error| if is_client { crate::config::with_source(error, global) } else { error })
+    })
 }
 
 async fn dispatch(command: Command, global: &Global, format: Format) -> Result<(), ApiError> {
@@ -239,6 +257,7 @@ async fn dispatch(command: Command, global: &Global, format: Format) -> Result<(
         Command::Offsite(command) => storage::offsite::run(command, global, format).await,
         Command::Receiver(command) => quorum::receiver::run(command, &context()?.without_default_tenant()).await,
         Command::Status(args) => quorum::status::run(&args, &context()?.without_default_tenant()).await,
+        Command::Alert(quorum::alert::AlertCommand::Explain { kind }) => quorum::alert::explain(&kind, format),
         Command::Alert(command) => quorum::alert::run(command, &context()?).await,
         Command::Audit(command) => tenants::audit::run(command, &context()?).await,
         Command::Invoice(command) => tenants::invoice::run(command, &context()?).await,
@@ -306,7 +325,7 @@ fn become_owner(data: &std::path::Path) -> anyhow::Result<()> {
     become_it().with_context(|| format!("{} is of user {user}, whom root cannot become here", data.display()))
 }
 
-/// Returns the given name, else the host name of this machine.
+/// Returns the given name, else the host name of this server.
 #[cfg(any(feature = "controller", feature = "agent"))]
 fn name_or_host(name: Option<String>) -> anyhow::Result<String> {
     use anyhow::Context;

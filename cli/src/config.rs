@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::error::ApiError;
+use api::error::{ApiError, ErrorCode};
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
@@ -118,6 +118,25 @@ impl Config {
         let token = token.trim_start_matches('\u{feff}').trim().into();
         Ok(Self { endpoints, ca_pem, token, tenant: tenant.unwrap_or_default() })
     }
+}
+
+/// Says where the token or the controllers' addresses came from, if the error is about them.
+pub fn with_source(error: ApiError, global: &Global) -> ApiError {
+    let source = |is_given: bool, flag: &str, name: &str| match variable(name) {
+        _ if is_given => Some(flag.to_owned()),
+        Some(_) => Some(name.to_owned()),
+        None => read_file(global, &variable).ok().map(|(_, path)| path.display().to_string()),
+    };
+    let message = if error.is(ErrorCode::Unauthenticated) {
+        let source = source(global.token.is_some(), "--token", "TREFOIL_TOKEN");
+        source.map(|it| format!("{error}; the token is from {it}, and 'trefoil login' or an admin gives you another"))
+    } else if error.is_unreachable() {
+        let source = source(!global.endpoints.is_empty(), "--endpoint", "TREFOIL_ENDPOINTS");
+        source.map(|it| format!("cannot reach a controller of {it}: {error}"))
+    } else {
+        None
+    };
+    ApiError { message: message.unwrap_or_else(|| error.message.clone()), ..error }
 }
 
 /// Returns the output format. It is needed first, because errors are printed in it too. An error from this function includes the

@@ -16,6 +16,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::quantity::duration_text;
 
+mod fit;
+
+/// Blanks between two columns.
+const GAP: usize = 2;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Format {
@@ -45,6 +50,13 @@ impl Rows {
         self
     }
 
+    /// Renders the first row as one item, like [`details`].
+    pub fn as_details(&self) -> String {
+        let names: Vec<_> = self.header.iter().map(|name| name.trim_start_matches('>').to_lowercase()).collect();
+        let values = self.rows.iter().take(1).flatten().cloned();
+        details(&Vec::from_iter(names.iter().map(String::as_str).zip(values)), None)
+    }
+
     /// Renders the table without trailing spaces or a final line break. Only tests pass `width`. The default is the terminal's
     /// width, or unlimited in a pipe.
     pub fn render(&self, width: Option<u16>) -> String {
@@ -52,6 +64,11 @@ impl Rows {
         table.set_header(self.header.iter().map(|name| Cell::new(name.trim_start_matches('>'))));
         for row in &self.rows {
             table.add_row(row.iter().map(|value| Cell::new(printable(value))));
+        }
+        let natural = table.column_max_content_widths();
+        let needed: usize = natural.iter().map(|width| usize::from(*width) + GAP).sum();
+        if let Some(terminal) = table.width().map(usize::from).filter(|it| (1..needed).contains(it)) {
+            return fit::render(&self.header, &self.rows, &natural, terminal);
         }
         for (index, name) in self.header.iter().enumerate() {
             if let (true, Some(column)) = (name.starts_with('>'), table.column_mut(index)) {
@@ -69,6 +86,11 @@ pub fn details(pairs: &[(&str, String)], width: Option<u16>) -> String {
         table.add_row([Cell::new(name), Cell::new(printable(value))]);
     }
     finish(&mut table)
+}
+
+/// Wraps a text at the terminal's width.
+pub fn paragraph(text: &str) -> String {
+    finish(plain(None).add_row([printable(text)]))
 }
 
 /// Prints `value` as JSON, or the result of `text` in table format.
@@ -142,7 +164,7 @@ fn plain(width: Option<u16>) -> Table {
 fn finish(table: &mut Table) -> String {
     // Cells are padded on both sides; the first needs none on its left.
     for column in table.column_iter_mut() {
-        column.set_padding((0, 2));
+        column.set_padding((0, GAP as u16));
     }
     table.trim_fmt()
 }

@@ -32,7 +32,7 @@ pub struct UpArgs {
     /// Let the hosts use KVM; without it, guests are emulated
     #[arg(long)]
     pub kvm: bool,
-    /// Keep the cloud off this machine's network. By default, guests reach what this machine reaches, and you can reach floating
+    /// Keep the cloud off this computer's network. By default, guests reach what this computer reaches, and you can reach floating
     /// IPs
     #[arg(long, env = "TREFOIL_OFFLINE", value_parser = clap::builder::FalseyValueParser::new())]
     pub offline: bool,

@@ -123,6 +123,14 @@ pub const KINDS: [&str; 78] = [
     "certificate-expiring",
 ];
 
+/// The events that call for a person. They are told once, and are never listed.
+pub const EVENTS: [&str; 3] = ["vm-lost-writes", "vm-crashed", "state-broken"];
+
+/// Returns the place in the manual that says what to do. It is empty for a message that calls for nothing, such as a test.
+pub fn procedure(kind: &str) -> String {
+    if KINDS.contains(&kind) || EVENTS.contains(&kind) { format!("operating/alerts.md#{kind}") } else { String::new() }
+}
+
 /// A condition that needs a person.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Alert {

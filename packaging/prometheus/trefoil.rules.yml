@@ -12,12 +12,12 @@ groups:
         expr: max by (kind) (trefoil_alerts{kind=~"no-quorum|states-differ|quorum-went-back|second-quorum|recovery-paused|node-lost|storage-pool-unreachable|volume-failed|vm-lost|vm-interrupted|lb-down|gateway-down|run-failed|host-went-back|storage-pool-error|volume-unavailable|image-unavailable|backup-unavailable"}) > 0
         for: 1m
         labels: { severity: critical }
-        annotations: { summary: "{{ $labels.kind }}: 'trefoil alert list' says what to do." }
+        annotations: { summary: "{{ $labels.kind }}: 'trefoil alert list' shows it, and 'trefoil alert explain {{ $labels.kind }}' has the procedure." }
       - alert: TrefoilNeedsAttention
         expr: max by (kind) (trefoil_alerts{kind!~"no-quorum|states-differ|quorum-went-back|second-quorum|recovery-paused|node-lost|storage-pool-unreachable|volume-failed|vm-lost|vm-interrupted|lb-down|gateway-down|run-failed|host-went-back|storage-pool-error|volume-unavailable|image-unavailable|backup-unavailable"}) > 0
         for: 5m
         labels: { severity: warning }
-        annotations: { summary: "{{ $labels.kind }}: 'trefoil alert list' says what to do." }
+        annotations: { summary: "{{ $labels.kind }}: 'trefoil alert list' shows it, and 'trefoil alert explain {{ $labels.kind }}' has the procedure." }
       - alert: TrefoilLeaderChangesOften
         expr: max(changes(trefoil_raft_term[15m])) > 3
         labels: { severity: warning }

@@ -52,45 +52,27 @@ fn the_reference_has_every_setting() {
 #[test]
 fn the_limits_are_those_of_the_code() {
     use model::*;
-    let size = |bytes: u64| api::size_text(bytes);
+    let size = api::size_text;
     let rows = [
-        ("key pairs of a tenant", KeyPair::MOST.to_string()),
-        (
-            "labels of a thing;",
-            format!(
-                "{}; {} characters; {} characters; {}",
-                Labels::MOST,
-                Labels::MOST_KEY_CHARS,
-                Labels::MOST_VALUE_CHARS,
-                size(Labels::MOST_TENANT_BYTES)
-            ),
-        ),
-        (
-            "launch templates of",
-            format!(
-                "{}, with {} in all their versions; {}",
-                LaunchTemplate::MOST,
-                size(LaunchTemplate::MOST_TENANT_BYTES),
-                LaunchTemplate::MOST_VERSIONS
-            ),
-        ),
-        (
-            "scaling groups of",
-            format!("{0}; {1}, {2} and {2}", ScalingGroup::MOST, ScalingGroup::MOST_MEMBERS, ScalingGroup::MOST_NAMED),
-        ),
-        ("device classes of", format!("{}; {}", DeviceClass::MOST, DeviceUnit::MOST_FUNCTIONS)),
+        ("attached volumes", Volume::MOST_ATTACHED.to_string()),
         ("CD drives", Devices::DRIVES.to_string()),
-        (
-            "a volume |",
-            format!(
-                "whole MiB, up to {}; a name of up to {} characters, not like `root-17`; {} snapshots",
-                size(Volume::MOST_BYTES),
-                DataDisks::MOST_NAME_BYTES,
-                Volume::MOST_SNAPSHOTS
-            ),
-        ),
-        ("volumes of a machine", format!("{}, beside its root disk and its data disks", Volume::MOST_ATTACHED)),
+        ("size of a volume", size(Volume::MOST_BYTES)),
+        ("characters in a volume's name", DataDisks::MOST_NAME_BYTES.to_string()),
+        ("snapshots of a volume", Volume::MOST_SNAPSHOTS.to_string()),
         ("tenants that an image", Sharing::MOST.to_string()),
+        ("key pairs of a tenant", KeyPair::MOST.to_string()),
+        ("labels of a resource", Labels::MOST.to_string()),
+        ("characters in a label's key", Labels::MOST_KEY_CHARS.to_string()),
+        ("characters in a label's value", Labels::MOST_VALUE_CHARS.to_string()),
+        ("all labels of a tenant", size(Labels::MOST_TENANT_BYTES)),
+        ("launch templates of", LaunchTemplate::MOST.to_string()),
+        ("all their versions", size(LaunchTemplate::MOST_TENANT_BYTES)),
+        ("versions of a launch template", LaunchTemplate::MOST_VERSIONS.to_string()),
+        ("scaling groups of", ScalingGroup::MOST.to_string()),
+        ("members of a scaling group", ScalingGroup::MOST_MEMBERS.to_string()),
+        ("its subnets", ScalingGroup::MOST_NAMED.to_string()),
+        ("device classes", DeviceClass::MOST.to_string()),
+        ("PCI functions", DeviceUnit::MOST_FUNCTIONS.to_string()),
     ];
     let page = fs::read_to_string(docs().join("reference/limits.md")).unwrap().replace(",000", "000");
     for (what, limit) in rows {
@@ -262,6 +244,38 @@ fn unknown_word<'a>(root: &Command, line: &'a str) -> Option<&'a str> {
 }
 
 #[test]
+fn every_kind_of_alert_links_to_its_procedure() {
+    use model::alert::{CRITICAL, EVENTS, KINDS, procedure};
+    let kinds: Vec<&str> = [&KINDS[..], &EVENTS, &CRITICAL].concat();
+    let has_steps = |kind: &&str| {
+        let link = procedure(kind);
+        let Some((page, heading)) = link.split_once('#') else { return false };
+        let text = fs::read_to_string(docs().join(page)).unwrap();
+        text.split_once(&format!("\n### {heading}\n\n")).is_some_and(|(_, steps)| !steps.starts_with('#'))
+    };
+    let missing: Vec<_> = kinds.iter().filter(|kind| !has_steps(kind)).collect();
+    assert!(missing.is_empty(), "docs/operating/alerts.md needs a section for each of {missing:?}");
+    let page = fs::read_to_string(docs().join("operating/alerts.md")).unwrap();
+    let headings = page.lines().filter_map(|line| line.strip_prefix("### "));
+    let unknown: Vec<_> = headings.filter(|it| !kinds.contains(it)).collect();
+    assert!(unknown.is_empty(), "no alert has the kinds {unknown:?}");
+}
+
+#[test]
+fn errors_say_where_the_token_and_the_address_came_from() {
+    let up = Up::begin();
+    let said = |line: &str| String::from_utf8(up.run(&Vec::from_iter(line.split(' '))).stderr).unwrap();
+    let wrong_token = said("vm list --token wrong");
+    assert!(wrong_token.contains("from --token") && wrong_token.contains("'trefoil login'"), "{wrong_token}");
+    let nobody = said(&format!("vm list --timeout 100ms --endpoint unix:{}/none", up.dir.display()));
+    assert!(nobody.contains("cannot reach a controller of --endpoint: unix:"), "{nobody}");
+    up.typed("tenant create acme --vms 7");
+    assert_eq!(up.typed("tenant show acme")["quota"]["vms"], 7);
+    assert_eq!(up.typed("flavor show normal")["vcpus"], 1);
+    assert!(said("flavor show none").ends_with("[not-found]\n"));
+}
+
+#[test]
 fn the_index_has_every_decision() {
     let mut page = String::from("| decision | status | changed or extended by |\n| --- | --- | --- |\n");
     let head = |path: &PathBuf| {
@@ -329,7 +343,8 @@ fn every_page_is_short_and_in_the_table_of_contents() {
     for page in pages(&docs()) {
         let is_listed = listed.contains(&page) || page.ends_with("README.md") || has_own_index(&page);
         assert!(is_listed, "docs/README.md does not lead to {}", page.display());
-        let is_short = page.metadata().unwrap().len() <= MOST_PAGE_BYTES;
+        // The procedures are read one at a time, by their links.
+        let is_short = page.metadata().unwrap().len() <= MOST_PAGE_BYTES || page.ends_with("operating/alerts.md");
         assert!(
             is_short || fs::read_to_string(&page).unwrap().contains("<!-- Generated by "),
             "split {}",

@@ -45,7 +45,7 @@ pub struct Cli {
 pub enum Command {
     #[command(flatten)]
     Cloud(Box<cli::commands::Command>),
-    /// Starts a whole cloud on this machine
+    /// Starts a whole cloud on this computer
     #[cfg(feature = "lab")]
     #[command(after_help = "Example:\n  trefoil up --hypervisor simulated")]
     Up(lab::UpArgs),

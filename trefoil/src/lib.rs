@@ -7,12 +7,13 @@
 mod arguments;
 mod completion;
 mod help;
+mod hints;
 mod logging;
 mod man;
 
 use std::{ffi::OsString, process::ExitCode, time::Duration};
 
-use api::error::ApiError;
+use api::error::{ApiError, ErrorCode};
 use clap::{CommandFactory, FromArgMatches};
 use cli::{
     commands, config,
@@ -51,7 +52,8 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             let sentence = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
             return report(&ApiError::invalid(sentence), Format::Json);
         }
-        Err(refused) => {
+        Err(mut refused) => {
+            hints::add(&mut refused);
             // Help and version output arrive here too. A failure to print is ignored, because it could not be reported anywhere.
             let _ = refused.print();
             return ExitCode::from(u8::try_from(refused.exit_code()).unwrap_or(2));
@@ -136,8 +138,8 @@ fn report(error: &ApiError, format: Format) -> ExitCode {
     let status = error.kind.exit_status();
     match format {
         Format::Table => {
-            let detail = if error.detail.is_empty() { String::new() } else { format!(" ({})", error.detail) };
-            eprintln!("error: {}{} [{}]", output::printable(&error.message), output::printable(&detail), error.code);
+            let tag = tag(error).map(|tag| format!(" [{tag}]")).unwrap_or_default();
+            eprintln!("error: {}{}", output::printable(&error.message), output::printable(&tag));
         }
         Format::Json => {
             let mut json = serde_json::json!({ "error": error.message, "code": error.code, "exit_status": status });
@@ -146,6 +148,13 @@ fn report(error: &ApiError, format: Format) -> ExitCode {
         }
     }
     ExitCode::from(status)
+}
+
+/// Returns the word that follows an error's sentence. To a person the code `stale` suggests an old answer, so its detail stands for
+/// it. Two details are too broad to tell anything.
+fn tag(error: &ApiError) -> Option<&str> {
+    let is_telling = |detail: &&str| !["", "wrong-state", "not-under-way"].contains(detail);
+    if error.is(ErrorCode::Stale) { Some(error.detail.as_str()).filter(is_telling) } else { Some(&error.code) }
 }
 
 /// Returns true if the arguments ask for JSON; also works when they cannot be parsed.

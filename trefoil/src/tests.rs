@@ -170,6 +170,13 @@ fn the_exit_status_tells_the_kind_of_trouble() {
     assert_eq!(status(&nobody), of(5));
 }
 
+#[test]
+fn an_error_has_one_tag_that_does_not_mislead() {
+    let of = |detail| tag(&ApiError::wrong_state("vm", detail, "no")).map(str::to_owned);
+    assert_eq!([of("not-stopped"), of("not-under-way")], [Some("not-stopped".to_owned()), None]);
+    assert_eq!(tag(&ApiError::not_found("no")), Some("not-found"));
+}
+
 fn ca(dir: &tempfile::TempDir) -> String {
     let authority = api::tls::CertificateAuthority::create("test", &api::tls::RecoveryKey::new([1; 32])).unwrap();
     let path = dir.path().join("ca.pem");

@@ -103,7 +103,9 @@ pub(super) fn given_up(error: ApiError, perhaps_done: bool, asked: Asked) -> Api
             ApiError { message: format!("{error}; {hint}"), ..error }
         }
         // An unanswered read changes nothing, so its outcome is never in doubt.
-        Asked::Read if error.is(ErrorCode::Timeout) => ErrorCode::Unavailable.error(error.message),
+        Asked::Read if error.is(ErrorCode::Timeout) => {
+            ApiError { subject: error.subject, ..ErrorCode::Unavailable.error(error.message) }
+        }
         _ => error,
     }
 }
@@ -129,5 +131,5 @@ pub(super) fn naming(endpoint: &str, mut error: ApiError) -> ApiError {
 }
 
 pub(super) fn unanswered(endpoint: &str, limit: Duration) -> ApiError {
-    ApiError::timeout(format!("{endpoint} did not answer within {limit:.1?}"))
+    ApiError::timeout(format!("{endpoint} did not answer within {limit:.1?}")).of_connection()
 }

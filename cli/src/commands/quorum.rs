@@ -97,6 +97,8 @@ pub enum QuorumCommand {
     #[command(after_help = "Example:\n  trefoil quorum accept-clock")]
     AcceptClock,
     /// Enables the features that the versions of all controllers support (operators)
+    ///
+    /// It raises the cloud's feature level, which cannot be undone. It is refused while an agent supports only a lower level.
     #[command(after_help = "Example:\n  trefoil quorum upgrade")]
     Upgrade,
     /// Prints a one-time token that a controller or an agent joins with (operators)

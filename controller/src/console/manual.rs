@@ -1,9 +1,9 @@
 //! The pages below `/manual/`: for each section of the console, its page of the manual. They are part of the program, so they
 //! need no network and match its version.
 
-use api::error::ApiError;
+use api::{error::ApiError, proto::Alert};
 use maud::{Markup, html};
-use pulldown_cmark::{Event, Options, Parser, Tag};
+use pulldown_cmark::{Event, HeadingLevel, Options, Parser, Tag};
 
 use super::{Page, Visit};
 
@@ -38,6 +38,16 @@ const PAGES: &[(&str, &str, &str)] = pages! {
     "node-runs" => "operating/updates.md";
     "quorum" => "operating/controllers.md";
     "settings" => "reference/settings.md";
+    // The procedures of alerts, and the pages that they lead to. The overview's own page is the first above.
+    "" => "operating/alerts.md";
+    "" => "operating/troubleshooting.md";
+    "" => "operating/high-availability.md";
+    "" => "operating/disaster-recovery.md";
+    "" => "operating/quorum-loss.md";
+    "" => "operating/accidents.md";
+    "" => "operating/applied.md";
+    "" => "operating/partial-failures.md";
+    "" => "operating/storage.md";
 };
 
 /// Returns the address of the page that explains a section of the console.
@@ -47,6 +57,11 @@ pub(super) fn address(visit: &Visit, section: &str) -> Option<String> {
         .chain(OF_RESOURCES)
         .find(|page| page.0 == section)
         .map(|page| visit.link(&format!("/manual/{}", page.1)))
+}
+
+/// Renders the link to an alert's procedure.
+pub(super) fn procedure(visit: &Visit, alert: &Alert) -> Markup {
+    html! { @if !alert.procedure.is_empty() { (link(visit, "operating", &format!("../{}", alert.procedure), html! { "Procedure" })) } }
 }
 
 pub(super) fn page(visit: &Visit, folder: &str, file: &str) -> Result<Page, ApiError> {
@@ -74,7 +89,8 @@ fn render(visit: &Visit, folder: &str, events: &mut Parser<'_>, in_table_head: b
                 let inner = render(visit, folder, events, matches!(tag, Tag::TableHead));
                 match tag {
                     Tag::Paragraph => html! { p { (inner) } },
-                    Tag::Heading { .. } => html! { h2 { (inner) } },
+                    Tag::Heading { level: HeadingLevel::H2, .. } => html! { h2 id=(anchor(&inner)) { (inner) } },
+                    Tag::Heading { .. } => html! { h3 id=(anchor(&inner)) { (inner) } },
                     Tag::CodeBlock(_) => html! { pre { (inner) } },
                     Tag::List(None) => html! { ul { (inner) } },
                     Tag::List(Some(_)) => html! { ol { (inner) } },
@@ -97,14 +113,23 @@ fn render(visit: &Visit, folder: &str, events: &mut Parser<'_>, in_table_head: b
     }
 }
 
+/// Returns a heading's id, which is the same as in the manual's files.
+fn anchor(heading: &Markup) -> String {
+    let text: String = heading.0.split('<').map(|part| part.split_once('>').map_or(part, |(_, text)| text)).collect();
+    text.to_lowercase().replace(' ', "-").replace(|c: char| !c.is_alphanumeric() && c != '-' && c != '_', "")
+}
+
 /// Renders a link to another page of the manual, or only its label if the console lacks that page.
 fn link(visit: &Visit, folder: &str, target: &str, label: Markup) -> Markup {
-    let file = target.split('#').next().unwrap_or_default();
+    let (file, fragment) = target.split_at(target.find('#').unwrap_or(target.len()));
+    if file.is_empty() {
+        return html! { a href=(fragment) { (label) } };
+    }
     let path = file.strip_prefix("../").map_or_else(|| format!("{folder}/{file}"), str::to_owned);
     if text_of(&path).is_none() {
         return label;
     }
-    let address = visit.link(&format!("/manual/{path}"));
+    let address = visit.link(&format!("/manual/{path}")) + fragment;
     html! { a href=(address) { (label) } }
 }
 
@@ -116,7 +141,7 @@ mod tests {
 
     fn links(page: &str) -> Vec<String> {
         let rests = page.split("href=\"/manual/").skip(1);
-        rests.map(|rest| format!("GET /manual/{}", rest.split('"').next().unwrap())).collect()
+        rests.map(|rest| format!("GET /manual/{}", rest.split(['"', '#']).next().unwrap())).collect()
     }
 
     #[tokio::test]
@@ -131,13 +156,18 @@ mod tests {
             assert!(page.starts_with("HTTP/1.1 200"), "{name}: {page}");
         }
         let page = raw(&api, "GET /manual/using/machines.md", &token, "").await;
-        for part in ["<h1>Machines</h1>", "<h2>Placement</h2>", "<th>command</th>", "<td><code>vm create</code></td>"] {
+        for part in ["<h1>Machines</h1>", "<h2 id=\"placement\">", "<th>left out</th>", "<td><code>--image</code></td>"]
+        {
             assert!(page.contains(part), "{part} in {page}");
         }
         assert!(!links(&page).is_empty());
         for link in links(&page) {
             assert!(raw(&api, &link, &token, "").await.starts_with("HTTP/1.1 200"), "{link}");
         }
+        let procedure = model::alert::procedure("states-differ");
+        let (path, heading) = procedure.split_once('#').unwrap();
+        let page = raw(&api, &format!("GET /manual/{path}"), &token, "").await;
+        assert!(page.contains(&format!("<h3 id=\"{heading}\">")), "{page}");
         assert!(raw(&api, "GET /manual/using/nothing.md", &token, "").await.starts_with("HTTP/1.1 404"));
     }
 }

@@ -87,6 +87,9 @@ impl Message {
                 if alike.len() > MOST_SPELLED {
                     let _ = writeln!(text, "  … and {} more", alike.len() - MOST_SPELLED);
                 }
+                if is_open && !super::procedure(&alike[0].kind).is_empty() {
+                    let _ = writeln!(text, "  Procedure: trefoil alert explain {}", alike[0].kind);
+                }
                 text.push('\n');
             }
         }

@@ -21,7 +21,7 @@ pub fn of_definition(root: &Command) -> Vec<String> {
 
 fn lists_commands(heading: &str) -> bool {
     let groups = api::groups::GROUPS.iter().chain(&api::groups::OF_VM);
-    groups.map(|it| it.heading).chain(["Commands"]).any(|it| heading.strip_suffix(':') == Some(it))
+    groups.map(|it| it.heading).chain(["Commands", "On this machine"]).any(|it| heading.strip_suffix(':') == Some(it))
 }
 
 fn read_help(program: &Path, path: &[&str], lines: &mut Vec<String>) {
@@ -52,7 +52,7 @@ fn read_help(program: &Path, path: &[&str], lines: &mut Vec<String>) {
                 describe(path, &place.to_string(), in_help(line, "possible values"), line, lines);
             }
             GLOBAL if !path.is_empty() => {}
-            "Options:" | GLOBAL if is_entry && name.starts_with('-') => {
+            _ if heading.ends_with(':') && !heading.starts_with("Example") && is_entry && name.starts_with('-') => {
                 let usage = line.trim_start().split("  ").next().unwrap_or_default();
                 let flags = usage.split([' ', ',']).filter(|word| word.starts_with('-'));
                 for flag in flags.filter(|flag| !["-h", "--help", "-V", "--version"].contains(flag)) {

@@ -25,7 +25,7 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub enum LaunchTemplateCommand {
     /// Creates a template with its version 1
-    #[command(after_help = "Example:\n  trefoil launch-template create web --image debian-13 --flavor small")]
+    #[command(after_help = "Example:\n  trefoil launch-template create web --image debian-13 --flavor normal")]
     Create {
         /// Name
         name: String,
@@ -51,7 +51,7 @@ pub enum LaunchTemplateCommand {
         template: String,
     },
     /// Adds a version; it has only the options that are given here, and does not become the default
-    #[command(after_help = "Example:\n  trefoil launch-template add-version web --image web-2 --flavor small")]
+    #[command(after_help = "Example:\n  trefoil launch-template add-version web --image web-2 --flavor normal")]
     AddVersion {
         /// Name or id
         template: String,

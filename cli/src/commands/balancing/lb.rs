@@ -121,7 +121,7 @@ pub enum LbCommand {
     ///
     /// What is not named stays as it is. Servers that exist are not changed. A load balancer that has halted grows again.
     #[command(
-        after_help = "Examples:\n  trefoil lb scale shop --min 2 --max 8 --cpu 60 --image debian --flavor small --user-data web.yaml\n  trefoil lb scale shop --max 12"
+        after_help = "Examples:\n  trefoil lb scale shop --min 2 --max 8 --cpu 60 --image debian --flavor normal --user-data web.yaml\n  trefoil lb scale shop --max 12"
     )]
     Scale(scale::ScaleArgs),
     /// Runs a further autoscaler until it is stopped; 'lb scale' needs none, because the leading controller runs one

@@ -36,9 +36,13 @@ pub enum DeviceClassCommand {
     #[command(after_help = "Example:\n  trefoil device-class add l4 --node rack1 0000:41:00")]
     Add(UnitArgs),
     /// Takes a device out of its class (operators)
+    ///
+    /// The device must be free or broken.
     #[command(after_help = "Example:\n  trefoil device-class remove l4 --node rack1 0000:41:00")]
     Remove(UnitArgs),
     /// Sets how many units a tenant may have (operators)
+    ///
+    /// Machines keep the units that they have.
     #[command(after_help = "Example:\n  trefoil device-class quota l4 2 --tenant acme")]
     Quota {
         /// Name of the class

@@ -2,7 +2,7 @@
 
 use api::{
     error::ApiError,
-    proto::{Flavor, ListFlavorsReply, NamedRef},
+    proto::{Flavor, NamedRef},
 };
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -21,6 +21,12 @@ pub enum FlavorCommand {
     /// Lists flavors
     #[command(after_help = "Example:\n  trefoil flavor list")]
     List,
+    /// Shows one flavor
+    #[command(after_help = "Example:\n  trefoil flavor show normal")]
+    Show {
+        /// Name
+        flavor: String,
+    },
     /// Deletes a flavor; machines that use it keep their size (operators)
     #[command(after_help = "Example:\n  trefoil flavor delete small")]
     Delete {
@@ -67,7 +73,13 @@ pub async fn run(command: FlavorCommand, context: &Context) -> Result<(), ApiErr
         }
         FlavorCommand::List => {
             let reply = read!(context, list_flavors, context.whole_list())?;
-            context.print(&reply, || table(&reply).render(None))
+            context.print(&reply, || table(&reply.flavors).render(None))
+        }
+        FlavorCommand::Show { flavor: name } => {
+            let all = read!(context, list_flavors, context.whole_list())?.flavors;
+            let missing = || ApiError::not_found(format!("flavor '{name}' does not exist: see 'trefoil flavor list'"));
+            let flavor = all.iter().find(|it| it.name == name).ok_or_else(missing)?;
+            context.print(flavor, || table(std::slice::from_ref(flavor)).as_details())
         }
         FlavorCommand::Delete { flavor } => {
             change!(context, delete_flavor, NamedRef { name: flavor.clone(), ..NamedRef::default() })?;
@@ -76,7 +88,7 @@ pub async fn run(command: FlavorCommand, context: &Context) -> Result<(), ApiErr
     }
 }
 
-fn table(reply: &ListFlavorsReply) -> Rows {
+fn table(flavors: &[Flavor]) -> Rows {
     let row = |flavor: &Flavor| {
         vec![
             flavor.name.clone(),
@@ -87,5 +99,5 @@ fn table(reply: &ListFlavorsReply) -> Rows {
             flavor.disk_limit().to_string(),
         ]
     };
-    Rows::new(&["NAME", ">VCPUS", ">MEMORY", ">DISK", ">WEIGHT", "DISK LIMIT"], reply.flavors.iter().map(row))
+    Rows::new(&["NAME", ">VCPUS", ">MEMORY", ">DISK", ">WEIGHT", "DISK LIMIT"], flavors.iter().map(row))
 }

@@ -98,6 +98,8 @@ pub enum VmCommand {
     /// Its data disks go with it, and so do former disks that its node has set aside. A root volume goes too, unless it was created
     /// with --keep-root or has snapshots. It leaves its load balancers. Its other volumes, backups, snapshots and floating IP stay,
     /// except those that were made to end with it.
+    ///
+    /// With --force it counts against the quota until its node has removed it.
     #[command(after_help = "Example:\n  trefoil vm delete web")]
     Delete(delete::DeleteArgs),
     /// Deletes the former disks of a machine, which reverts and recoveries have set aside, and frees their quota
@@ -107,6 +109,8 @@ pub enum VmCommand {
     #[command(after_help = "Example:\n  trefoil vm suspend web")]
     Suspend(Change),
     /// Resumes a suspended machine
+    ///
+    /// It also wakes a guest that has put itself to sleep.
     #[command(after_help = "Example:\n  trefoil vm resume web")]
     Resume(Change),
     /// Shuts a machine down; switches it off when it does not shut down in time
@@ -134,11 +138,15 @@ pub enum VmCommand {
         hard: bool,
     },
     /// Migrates a machine to another node: live while it runs, or its disk while it is stopped (operators)
+    ///
+    /// --cancel works until the machine is handed over.
     #[command(after_help = "A machine stays as it is: one that runs goes on there, one that is stopped stays so.\n\
                             Its local volumes go with it, and those in Ceph are not copied.\n\n\
                             Example:\n  trefoil vm migrate web\n  trefoil vm migrate web --to node-2 --wait")]
     Migrate(MigrateArgs),
     /// Sets what happens to a machine when its node is lost
+    ///
+    /// This is its high-availability policy. 'exclusive' can be chosen only while it is stopped.
     #[command(after_help = "Example:\n  trefoil vm recovery web exclusive --priority 10")]
     Recovery {
         #[command(flatten)]
@@ -175,7 +183,7 @@ pub enum VmCommand {
     /// the quota until 'vm delete-set-aside'.
     #[command(after_help = "Example:\n  trefoil vm move-disk web fast")]
     MoveDisk(root::MoveArgs),
-    /// Gives a machine the vCPUs and the memory of another flavor, or a free size; a running one can only grow
+    /// Gives a machine the vCPUs and the memory of another flavor, or a custom size; a running one can only grow
     ///
     /// What a running machine cannot take comes at its next start, and is billed from then on.
     #[command(after_help = "Examples:\n  trefoil vm resize web normal\n  trefoil vm resize web --memory 6G")]
@@ -211,6 +219,8 @@ pub enum VmCommand {
     #[command(after_help = "Example:\n  trefoil vm boot-order web cdrom,disk")]
     BootOrder(cdrom::BootOrderArgs),
     /// Gives a machine another network card, also while it runs
+    ///
+    /// cloud-init sets NICs up only at the first boot, so turn DHCP on for it in the guest.
     #[command(after_help = "Example:\n  trefoil vm add-nic web data,ip=10.1.0.9")]
     AddNic(nic::AddArgs),
     /// Takes a network card from a machine, also while it runs; the first card stays
@@ -243,7 +253,7 @@ pub enum VmCommand {
         #[arg(long, conflicts_with = "groups")]
         default: bool,
     },
-    /// Gives up a machine's disk that is lost or still waited for, and re-creates the machine from a backup or from its image
+    /// Re-creates a machine from a backup or from its image, and discards its disk
     ///
     /// For a machine whose node is lost or was removed; also for one that is stopped or failed: its node then sets the present
     /// disk aside. That disk counts against the quota; a node keeps three of a machine, and deletes the oldest for a fourth.
@@ -268,9 +278,13 @@ pub enum VmCommand {
     /// Connects the terminal to a machine's serial console; Ctrl-] leaves it
     ///
     /// Input from a pipe is typed, and the command ends two seconds after the end of the input.
+    ///
+    /// The connection outlasts reboots and migrations. --log has only the output on the present host.
     #[command(after_help = "Examples:\n  trefoil vm console web\n  trefoil vm console web --log --bytes 4096")]
     Console(console::ConsoleArgs),
     /// Makes a new password for a user of a running machine, and shows it once; needs the QEMU guest agent in the machine
+    ///
+    /// The audit trail records whether the guest has set it.
     #[command(after_help = "Example:\n  trefoil vm set-password web --user debian")]
     SetPassword {
         #[command(flatten)]

@@ -38,6 +38,8 @@ pub enum FloatingIpCommand {
         detach: bool,
     },
     /// Releases a floating IP
+    ///
+    /// It is refused while it is the outbound address of a network.
     #[command(after_help = "Example:\n  trefoil floating-ip delete 203.0.113.10")]
     Delete {
         /// Address or id

@@ -21,7 +21,7 @@ tcp/22@198.51.100.0/24, tcp/5432@group:app";
 
 #[derive(Debug, Subcommand)]
 pub enum SecurityGroupCommand {
-    /// Creates a set of rules for the traffic that machines let in; everything else is dropped
+    /// Creates a set of firewall rules; all other inbound traffic is dropped, and with --out all other outbound traffic too
     ///
     /// A machine without a security group has the one that is named 'default', if there is one.
     #[command(

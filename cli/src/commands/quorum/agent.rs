@@ -29,7 +29,7 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum AgentCommand {
-    /// Makes this machine a host of the cloud that issued the token
+    /// Makes this server a host of the cloud that issued the token
     #[command(
         after_help = "Example:\n  trefoil agent join --data /var/lib/trefoil/agent --advertise 192.0.2.11:7480 --token trefoil-join-..."
     )]

@@ -8,14 +8,24 @@ use clap::Subcommand;
 
 use crate::{
     context::{Context, change, delete, read},
-    output::Rows,
+    output::{Rows, paragraph},
 };
+
+mod procedure;
+
+pub use procedure::explain;
 
 #[derive(Debug, Subcommand)]
 pub enum AlertCommand {
     /// Lists what is wrong now, and what to do about it; works without a majority too
     #[command(after_help = "Example:\n  trefoil alert list")]
     List,
+    /// Prints the procedure for a kind of alert; needs no cloud
+    #[command(after_help = "Example:\n  trefoil alert explain node-lost")]
+    Explain {
+        /// Kind of alert, as 'alert list' shows it
+        kind: String,
+    },
     /// Keeps alerts from the operators' receivers for a time; one that outlasts it is sent
     #[command(after_help = "Example:\n  trefoil alert silence --on rack2 --for 2h --reason disks")]
     Silence {
@@ -49,6 +59,7 @@ pub async fn run(command: AlertCommand, context: &Context) -> Result<(), ApiErro
     };
     match command {
         AlertCommand::List => list(context).await,
+        AlertCommand::Explain { kind } => explain(&kind, context.format),
         AlertCommand::Silence { on, kind, time, reason } => {
             let (on, kind, for_millis) =
                 (on.unwrap_or_default(), kind.unwrap_or_default(), time.as_millis().try_into().ok());
@@ -73,9 +84,12 @@ async fn list(context: &Context) -> Result<(), ApiError> {
         ]
     };
     let table = Rows::new(&["KIND", "WHAT", "REMEDY"], reply.alerts.iter().map(row)).render(None);
-    context.print(&reply, || match reply.more {
-        0 if reply.alerts.is_empty() => "nothing needs attention".into(),
-        0 => table,
-        more => format!("{table}\nand {more} more"),
+    let more = if reply.more == 0 { String::new() } else { format!("\nand {} more", reply.more) };
+    context.print(&reply, || match reply.alerts.first() {
+        None => "nothing needs attention".into(),
+        Some(first) => {
+            let hint = format!("Each kind has a procedure: trefoil alert explain {}", first.kind);
+            format!("{table}{more}\n\n{}", paragraph(&hint))
+        }
     })
 }

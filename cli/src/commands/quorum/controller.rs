@@ -28,7 +28,7 @@ pub enum ControllerCommand {
         /// Name of the first operator
         #[arg(long, default_value = "admin")]
         operator: String,
-        /// Restores the cloud from this backup, with this machine as its only controller; the operator gets a new token
+        /// Restores the cloud from this backup, with this server as its only controller; the operator gets a new token
         #[arg(long, value_name = "FILE", requires = "purpose", group = "source")]
         from_backup: Option<PathBuf>,
         #[command(flatten)]
@@ -46,7 +46,7 @@ pub enum ControllerCommand {
         #[command(flatten)]
         overrides: OverrideArgs,
     },
-    /// Makes this machine a controller of an existing cloud
+    /// Makes this server a controller of an existing cloud
     #[command(
         after_help = "Example:\n  trefoil controller join --data /var/lib/trefoil/controller --advertise 192.0.2.2:7470 \\\n    --token trefoil-join-..."
     )]
@@ -111,7 +111,7 @@ pub struct OverrideArgs {
     /// Rebuild the quorum although one of its controllers still answers; hosts that call the new quorum leave the old one
     #[arg(long)]
     ignore_running: bool,
-    /// Rebuild the quorum although this machine's clock is behind the cloud's time
+    /// Rebuild the quorum although this server's clock is behind the cloud's time
     #[arg(long)]
     clock_is_right: bool,
 }

@@ -58,7 +58,7 @@ pub struct DoctorArgs {
     /// Data directory; if it does not exist yet, its nearest existing parent is checked
     #[arg(long, value_name = "DIR", default_value = "/var/lib/trefoil")]
     data: PathBuf,
-    /// A controller or a host that this machine must reach by TCP, and whose round trip is measured; may be given several times
+    /// A controller or a host that this server must reach by TCP, and whose round trip is measured; may be given several times
     #[arg(long, value_name = "HOST:PORT")]
     peer: Vec<String>,
     #[cfg(feature = "agent")]
@@ -84,7 +84,7 @@ impl Check {
         }
     }
 
-    /// Returns true if the services cannot work on this machine as it is. They do work with a wrong clock or without KVM.
+    /// Returns true if the services cannot work on this server as it is. They do work with a wrong clock or without KVM.
     pub fn stops_setup(&self) -> bool {
         let needed = [
             "free-disk",
@@ -236,7 +236,7 @@ fn ports(ports: &[(&str, u16)]) -> Finding {
     good(format!("no other program listens on {}", all.join(", ")))
 }
 
-/// `controller` is the data directory, if this machine is checked as a controller.
+/// `controller` is the data directory, if this server is checked as a controller.
 #[cfg_attr(not(feature = "controller"), expect(unused_variables))]
 async fn peer(address: &str, controller: Option<&Path>) -> Finding {
     match api::probe::round_trip(address).await {

@@ -1,7 +1,7 @@
 //! `trefoil node`: hosts, their resources and their activity.
 
 use api::{
-    error::ApiError,
+    error::{ApiError, ErrorCode},
     proto::{CordonNodeRequest, LabelNodeRequest, MaintainNodeRequest, Node, PoolAccess, Probe, RemoveNodeRequest},
     status::NodeState,
 };
@@ -73,6 +73,8 @@ pub enum NodeCommand {
         wait: WaitArgs,
     },
     /// Moves a few machines, off crowded nodes or so that resources are allocated more evenly
+    ///
+    /// It starts at most four migrations.
     #[command(after_help = "Example:\n  trefoil node rebalance --dry-run")]
     Rebalance {
         /// Only show the moves
@@ -89,6 +91,8 @@ pub enum NodeCommand {
     #[command(after_help = "Examples:\n  trefoil node update --all --dry-run\n  trefoil node update --all")]
     Update(runs::UpdateArgs),
     /// Lists the updates, reboots and drills, or shows one
+    ///
+    /// The last 32 runs are kept. A reboot that has begun is not cancelled.
     #[command(after_help = "Examples:\n  trefoil node runs\n  trefoil node runs 4711 --cancel")]
     Runs(runs::RunsArgs),
     /// Puts a node into maintenance: its machines wait for it, and it gets no new ones
@@ -104,6 +108,9 @@ pub enum NodeCommand {
         force: bool,
     },
     /// Removes a node from the cloud; refused while it has machines or local volumes
+    ///
+    /// Without --force it is also refused while the node has the only copy of an image. A node that is up and has machines is
+    /// never removed.
     #[command(after_help = "Example:\n  trefoil node remove node-2")]
     Remove {
         /// Name or id
@@ -150,7 +157,17 @@ pub async fn run(command: NodeCommand, context: &Context) -> Result<(), ApiError
             context.print(&node, || format!("{} '{}' {}", node.id, node.name, state(&node)))
         }
         NodeCommand::Remove { node, force } => {
-            change!(context.patient(), remove_node, RemoveNodeRequest { name: node.clone(), force })?;
+            let removed = change!(context.patient(), remove_node, RemoveNodeRequest { name: node.clone(), force });
+            if let Err(error) = &removed
+                && error.is(ErrorCode::InUse)
+                && let Ok(Node { name, vms: 1.., .. }) = read!(context, get_node, context.named(node.clone()))
+            {
+                let hint = format!(
+                    "'trefoil node drain {name}' empties a node that is up, and --force gives up one that is off"
+                );
+                return Err(ApiError { message: format!("{error}; {hint}"), ..error.clone() });
+            }
+            removed?;
             context.print(&json!({ "removed": node }), || format!("removed {node}"))
         }
     }

@@ -16,6 +16,8 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub enum ReceiverCommand {
     /// Creates a receiver; an operator's gets all alerts, and a tenant admin's those of the tenant
+    ///
+    /// A new receiver is told the alerts that are open.
     #[command(after_help = "Examples:
   trefoil receiver create ops --mail ops@example.org --smtp smtps://cloud@mail.example.org --password @file
   trefoil receiver create pager --webhook https://pager.example.org/hook --secret @file --only critical

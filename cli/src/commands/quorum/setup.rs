@@ -67,23 +67,23 @@ pub struct SetupArgs {
     /// With --from-offsite: the cloud's recovery key, or @FILE
     #[arg(long, value_name = "KEY", requires = "from_offsite", conflicts_with = "join")]
     recovery_key: Option<String>,
-    /// IP address at which the other machines reach this one [default: that of the default route; with --join, that of the route
+    /// IP address at which the other servers reach this one [default: that of the default route; with --join, that of the route
     /// to the controllers]
     #[arg(long, value_name = "IP")]
     address: Option<IpAddr>,
-    /// Name of this machine in the cloud [default: the host name, up to its first dot]
+    /// Name of this server in the cloud [default: the host name, up to its first dot]
     #[arg(long)]
     name: Option<String>,
-    /// Make this machine only a host
+    /// Make this server only a host
     #[arg(long, conflicts_with = "no_host")]
     no_controller: bool,
-    /// Make this machine only a controller
+    /// Make this server only a controller
     #[arg(long)]
     no_host: bool,
     /// Encrypt the tunnels between all hosts of the cloud with WireGuard (the setting tunnel-encryption)
     #[arg(long)]
     encrypt_tunnels: bool,
-    /// Give root an operator's client also if this machine becomes only a host
+    /// Give root an operator's client also if this server becomes only a host
     #[arg(long)]
     keep_access: bool,
     /// Election timeouts to use; the same on all controllers
@@ -185,7 +185,7 @@ async fn set_up(
         && read!(context, get_offsite, api::proto::GetOffsiteRequest {})?.restored_from_millis == 0
     {
         return Err(ErrorCode::Precondition
-            .error("this machine belongs to a cloud already, and a restore needs an empty one")
+            .error("this server belongs to a cloud already, and a restore needs an empty one")
             .into());
     }
     if !founds {
@@ -246,17 +246,17 @@ async fn encrypt_tunnels(context: &Context, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Keeps a second `setup` off this machine until the result is dropped.
+/// Keeps a second `setup` off this server until the result is dropped.
 fn lock() -> Result<File> {
     let folder =
         fs::create_dir_all(DATA).and_then(|()| File::open(DATA)).with_context(|| format!("cannot open {DATA}"))?;
-    ensure!(folder.try_lock().is_ok(), ErrorCode::InUse.error("another 'trefoil setup' runs on this machine"));
+    ensure!(folder.try_lock().is_ok(), ErrorCode::InUse.error("another 'trefoil setup' runs on this server"));
     Ok(folder)
 }
 
 /// Runs `doctor`. Stops only for what the services cannot work without; the other findings become warnings.
 fn examine(controller: bool, args: &SetupArgs, format: Format, report: &mut Report) -> Result<()> {
-    eprintln!("checking this machine");
+    eprintln!("checking this server");
     report.checks = doctor::of_machine(controller, !args.no_host, Path::new(DATA));
     let mut words = args.host_options.iter().flat_map(|option| option.splitn(2, '='));
     if let Some(device) = words.position(|word| word == "--watchdog").and_then(|_| words.next()) {

@@ -29,6 +29,7 @@ mod rehearsal;
 mod restore;
 mod safety;
 mod schedule;
+mod show;
 
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
@@ -49,6 +50,8 @@ pub enum BackupCommand {
         wait: WaitArgs,
     },
     /// Lists backups of machines and volumes
+    ///
+    /// CHAIN is 'full', or has the number of backups in the chain, the one that this one depends on, and their total size.
     #[command(after_help = "Example:\n  trefoil backup list --vm web")]
     List {
         /// Only backups of this machine, name or id
@@ -57,6 +60,12 @@ pub enum BackupCommand {
         /// Only backups of this volume, name or id
         #[arg(long, conflicts_with = "vm")]
         volume: Option<String>,
+    },
+    /// Shows one backup
+    #[command(after_help = "Example:\n  trefoil backup show web")]
+    Show {
+        /// Backup, or machine whose newest backup is meant
+        backup: String,
     },
     /// Makes a new machine from a backup, whose settings replace the defaults below, or with --in-place puts the backup in place of its machine's disks
     ///
@@ -149,6 +158,7 @@ pub async fn run(command: BackupCommand, context: &Context) -> Result<(), ApiErr
             }
             context.print(&images, || table(&images).render(None))
         }
+        BackupCommand::Show { backup } => show::run(backup, context).await,
         BackupCommand::Restore(args) => restore::run(args, context).await,
         BackupCommand::Files(args) => files::run(args, context).await,
         BackupCommand::Export { backup, file, disk } => export(backup, &file, disk, context).await,

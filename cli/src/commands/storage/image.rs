@@ -47,6 +47,8 @@ pub enum ImageCommand {
     #[command(after_help = "Example:\n  trefoil image set centos6 --hardware compatible")]
     Set(SetArgs),
     /// Aborts an interrupted upload, and frees its quota
+    ///
+    /// Otherwise an upload of 8 MiB or more holds its quota for an hour, in which the same 'image import' resumes it.
     #[command(after_help = "Example:\n  trefoil image abort debian")]
     Abort {
         /// Name of the image that was being uploaded
@@ -62,6 +64,8 @@ pub enum ImageCommand {
         stop: bool,
     },
     /// Makes an image of your own with the same bytes, such as of one that is shared with you
+    ///
+    /// The copy counts against your quota.
     #[command(after_help = "Example:\n  trefoil image copy bolt/debian debian")]
     Copy {
         /// Name or id
@@ -70,9 +74,14 @@ pub enum ImageCommand {
         name: String,
     },
     /// Lets other tenants list, export and boot an image, which they name OWNER/NAME
+    ///
+    /// The name alone does if no other image has it. The owner pays for the image, and cannot delete it while their machines
+    /// are made from it.
     #[command(after_help = "Example:\n  trefoil image share debian --with bolt,corp")]
     Share(ShareArgs),
     /// Ends the sharing of an image; machines that were made from it stay
+    ///
+    /// Those machines can still be re-created from it.
     #[command(after_help = "Example:\n  trefoil image unshare debian --with bolt")]
     Unshare(ShareArgs),
     /// Lists the tenant's images, and those that are shared with it
@@ -93,6 +102,8 @@ pub enum ImageCommand {
         file: PathBuf,
     },
     /// Deletes an image although machines are made from it; its bytes go with the last of them
+    ///
+    /// Its name, its quota and its bill end at once.
     #[command(after_help = "Example:\n  trefoil image retire debian")]
     Retire {
         /// Name or id

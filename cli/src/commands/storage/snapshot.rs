@@ -45,6 +45,9 @@ pub enum SnapshotCommand {
     /// three of a machine, and deletes the oldest for a fourth.
     ///
     /// Attached volumes stay as they are. For a machine with a root volume, use 'backup restore SNAPSHOT --in-place'.
+    ///
+    /// The machine must have the snapshot's data disks, and no others. Its size and NICs stay. A recovery uses this snapshot
+    /// until there is a newer backup.
     #[command(
         after_help = "Example:\n  trefoil snapshot revert web before-upgrade --discard-changes",
         alias = "rollback"
@@ -63,6 +66,8 @@ pub enum SnapshotCommand {
         wait: WaitArgs,
     },
     /// Deletes a snapshot, also one that a machine was reverted to
+    ///
+    /// Hosts keep the data that such a machine needs, free of charge.
     #[command(after_help = "Example:\n  trefoil snapshot delete web before-upgrade")]
     Delete {
         /// Name or id of the snapshot; or its machine, which is needed if several have a snapshot of that name

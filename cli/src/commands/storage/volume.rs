@@ -63,6 +63,8 @@ pub enum VolumeCommand {
     /// Gives a volume to a running or stopped machine; Linux has it as /dev/disk/by-id/virtio-NAME
     ///
     /// A volume of the pool 'local' that is on another node is copied to the machine's node first.
+    ///
+    /// A machine takes up to eight.
     #[command(after_help = "Example:\n  trefoil volume attach db web")]
     Attach {
         #[command(flatten)]
@@ -82,6 +84,8 @@ pub enum VolumeCommand {
         force: bool,
     },
     /// Makes a volume larger, also while its machine runs; the guest must then grow its file system
+    ///
+    /// 'vm set --disk' grows a root volume.
     #[command(after_help = "Example:\n  trefoil volume grow db 200G")]
     Grow {
         #[command(flatten)]

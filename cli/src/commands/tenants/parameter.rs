@@ -15,6 +15,8 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub enum ParameterCommand {
     /// Writes a parameter and prints its new version
+    ///
+    /// The settings tenant-parameters and tenant-parameter-bytes limit their number and size.
     #[command(after_help = "Example:\n  trefoil parameter set release 1.4 --expected-version 0")]
     Set {
         /// Key

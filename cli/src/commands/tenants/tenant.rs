@@ -29,7 +29,15 @@ pub enum TenantCommand {
     /// Lists tenants with their usage and quotas
     #[command(after_help = "Example:\n  trefoil tenant list")]
     List,
+    /// Shows one tenant, with its usage and quotas
+    #[command(after_help = "Example:\n  trefoil tenant show acme")]
+    Show {
+        /// Name or id
+        name: String,
+    },
     /// Deletes a tenant; refused while it holds anything (operators)
+    ///
+    /// Operators can still read its bill by its id, and by its name until another tenant takes that.
     #[command(after_help = "Example:\n  trefoil tenant delete acme")]
     Delete {
         /// Name or id
@@ -144,6 +152,10 @@ pub async fn run(command: TenantCommand, context: &Context) -> Result<(), ApiErr
             let reply = ListTenantsReply { tenants: all(context).await?, next: String::new() };
             context.print(&reply, || table(&reply.tenants).render(None))
         }
+        TenantCommand::Show { name } => {
+            let tenant = find(&name, context).await?;
+            context.print(&tenant, || table(std::slice::from_ref(&tenant)).as_details())
+        }
         TenantCommand::Delete { name } => {
             let deleted = change!(context, delete_tenant, context.named(name.clone()));
             if deleted.as_ref().is_err_and(|error| error.is(ErrorCode::InUse))
@@ -172,9 +184,7 @@ pub async fn run(command: TenantCommand, context: &Context) -> Result<(), ApiErr
             })
         }
         TenantCommand::SetQuota { name, quota } => {
-            let tenants = all(context).await?;
-            let tenant = tenants.into_iter().find(|tenant| tenant.name == name || tenant.id == name);
-            let tenant = tenant.ok_or_else(|| ApiError::not_found(format!("tenant '{name}' does not exist")))?;
+            let tenant = find(&name, context).await?;
             let body = CreateTenantRequest { name, quota: Some(quota.over(tenant.quota.unwrap_or(Quota::USUAL))) };
             let tenant = change!(context.omitting(&quota.omitted()), set_quota, body)?;
             context.print(&tenant, || table(std::slice::from_ref(&tenant)).render(None))
@@ -193,6 +203,11 @@ fn script(held: &TenantResources) -> String {
     lines.extend((held.more > 0).then(|| format!("# and {} more", held.more)));
     lines.extend(lines.is_empty().then(|| "# it holds nothing".into()));
     lines.join("\n")
+}
+
+async fn find(name: &str, context: &Context) -> Result<Tenant, ApiError> {
+    let tenant = all(context).await?.into_iter().find(|tenant| tenant.name == name || tenant.id == name);
+    tenant.ok_or_else(|| ApiError::not_found(format!("tenant '{name}' does not exist")))
 }
 
 async fn all(context: &Context) -> Result<Vec<Tenant>, ApiError> {

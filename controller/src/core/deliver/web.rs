@@ -98,7 +98,7 @@ async fn client(url: &Url, to: &Destination, only_public: bool) -> Result<reqwes
 }
 
 fn event(Letter { cloud, message, .. }: &Letter) -> Value {
-    let one = |it: &Notice| json!({ "kind": it.kind, "id": it.subject(), "severity": it.severity(), "tenant": it.tenant, "what": it.what, "remedy": it.remedy });
+    let one = |it: &Notice| json!({ "kind": it.kind, "id": it.subject(), "severity": it.severity(), "tenant": it.tenant, "what": it.what, "remedy": it.remedy, "procedure": model::alert::procedure(&it.kind) });
     let [firing, resolved] = [&message.firing, &message.resolved].map(|all| all.iter().map(one).collect::<Value>());
     json!({
         "type": format!("alerts.{}", message.status()),
@@ -114,7 +114,7 @@ fn alerts(Letter { cloud, message, .. }: &Letter) -> Value {
         let key = &blake3::hash(it.key().as_bytes()).to_hex()[..8];
         let mut alert = json!({
             "labels": { "alertname": it.kind, "id": it.subject(), "severity": it.severity(), "cloud": cloud, "key": key },
-            "annotations": { "summary": it.what, "description": it.remedy },
+            "annotations": { "summary": it.what, "description": it.remedy, "procedure": model::alert::procedure(&it.kind) },
         });
         if !it.tenant.is_empty() {
             alert["labels"]["tenant"] = it.tenant.as_str().into();

@@ -60,7 +60,8 @@ impl Service {
             if *count > MOST_OF_A_KIND {
                 reply.more += 1;
             } else {
-                reply.alerts.push(proto::Alert { kind: kind.into(), id, what, remedy, critical, silenced: false });
+                let (procedure, kind) = (alert::procedure(kind), kind.into());
+                reply.alerts.push(proto::Alert { kind, id, what, remedy, critical, silenced: false, procedure });
             }
         };
         if caller.sees_all() {

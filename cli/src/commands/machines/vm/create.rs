@@ -47,10 +47,10 @@ pub struct CloneArgs {
 
 #[derive(Debug, Args)]
 pub struct SizeFlags {
-    /// Number of vCPUs, for a free size instead of a flavor
+    /// Number of vCPUs, for a custom size instead of a flavor
     #[arg(long, aliases = ["vcpus", "cores"], value_name = "N", conflicts_with = "flavor", value_parser = clap::value_parser!(u64).range(1..=255))]
     pub cpus: Option<u64>,
-    /// Memory, for a free size instead of a flavor
+    /// Memory, for a custom size instead of a flavor
     #[arg(long, value_name = "SIZE", conflicts_with = "flavor", value_parser = some_size)]
     pub memory: Option<u64>,
 }
@@ -98,7 +98,7 @@ pub struct MachineArgs {
     /// File with cloud-init user data: cloud-config, a script or multi-part, plain or compressed by gzip
     #[arg(long, value_name = "FILE")]
     user_data: Option<PathBuf>,
-    /// Security groups, at most 5; they say what it lets in [default: the group 'default', if there is one]
+    /// Security groups, at most 5; they filter its traffic [default: the group 'default', if there is one]
     #[arg(long = "security-group", value_delimiter = ',', value_name = "GROUP")]
     security_groups: Vec<String>,
     /// Nothing on its disk is of value: when its node is lost, it is re-created from its image at once

@@ -99,7 +99,7 @@ fn libvirt_settings(root: &Path) -> Finding {
     }
     advice(
         format!("qemu.conf sets {}: Trefoil needs none of these, and guests are confined less", found.join(", ")),
-        "remove those lines from /etc/libvirt/qemu.conf, and restart libvirtd; operating/confinement.md has the steps",
+        "remove those lines from /etc/libvirt/qemu.conf, and restart libvirtd; upgrading.md has the steps",
     )
 }
 

@@ -65,7 +65,7 @@ pub async fn obtain(
     let expired = format!("the token of --join has expired, or was deleted; {NEW_COMMAND} a new one");
     let status = status.ok_or_else(|| ErrorCode::BadJoinToken.error(expired))?;
     if let Some(other) = machine.cluster().filter(|cluster| *cluster != status.cluster) {
-        let message = format!("this machine belongs to the cloud {other}, and cannot also join {}", status.cluster);
+        let message = format!("this server belongs to the cloud {other}, and cannot also join {}", status.cluster);
         return Err(ErrorCode::Precondition.error(message).into());
     }
     let name = name_in_cloud(machine, name, &status, &context).await?;
@@ -119,8 +119,7 @@ async fn name_in_cloud(
     }
     let name = machine.name(given)?;
     let taken = |by: &str, remove: &str| {
-        let message =
-            format!("{by} is called '{name}': give --name, or if that was this machine, run '{remove}' first");
+        let message = format!("{by} is called '{name}': give --name, or if that was this server, run '{remove}' first");
         ErrorCode::AlreadyExists.error(message)
     };
     // A node without an address has never run. It is left from a join whose answer was lost.

@@ -69,10 +69,10 @@ fn pick<'a>(
     let refused = |why: String| {
         let own: Vec<_> = usable.iter().map(|(device, it)| format!("{} ({device})", it.local)).collect();
         let own = if own.is_empty() { "none".into() } else { own.join(", ") };
-        ApiError::invalid(format!("{why}: give {option} with one of this machine's addresses; it has {own}"))
+        ApiError::invalid(format!("{why}: give {option} with one of this server's addresses; it has {own}"))
     };
     if let Some(ip) = given {
-        return exactly(ip).ok_or_else(|| refused(format!("other machines cannot reach this one at {ip}")));
+        return exactly(ip).ok_or_else(|| refused(format!("other servers cannot reach this one at {ip}")));
     }
     let of_route = |route: &Route| {
         let on_device = || usable.iter().find(|(device, _)| Some(*device) == route.device()).map(|(_, it)| *it);

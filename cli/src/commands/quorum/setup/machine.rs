@@ -77,7 +77,7 @@ impl Machine {
             return Ok(name);
         }
         let allowed = "up to 58 lower-case letters, digits and inner dashes, and not an id such as node-1";
-        Err(ApiError::invalid(format!("'{name}' cannot be this machine's name: give --name, with {allowed}")).into())
+        Err(ApiError::invalid(format!("'{name}' cannot be this server's name: give --name, with {allowed}")).into())
     }
 }
 

@@ -64,7 +64,7 @@ impl Report {
         let mut parts = vec![details(
             &[
                 ("cloud", self.cluster.clone()),
-                ("this machine", format!("{}: {}", self.name, roles.join(" and "))),
+                ("this server", format!("{}: {}", self.name, roles.join(" and "))),
                 ("controllers", format!("{}; {} voting", self.controllers.join(", "), self.voters)),
                 ("storage", self.storage.as_ref().map(|it| it.text()).unwrap_or_default()),
                 ("web console", self.console.clone().unwrap_or_default()),
@@ -87,14 +87,14 @@ impl Report {
         }));
         parts.push(match &self.join_command {
             Some(command) => format!(
-                "On each other machine, run this as root within an hour. Keep it secret: it has an operator's rights.{}\n\n{command}",
-                if self.storage.is_some() { "\nAdd --storage-disk with that machine's spare disk." } else { "" }
+                "On each other server, run this as root within an hour. Keep it secret: it has an operator's rights.{}\n\n{command}",
+                if self.storage.is_some() { "\nAdd --storage-disk with that server's spare disk." } else { "" }
             ),
             None if !self.has_client => {
                 "This host keeps no operator's token. 'trefoil --config FILE doctor --guest' tries a guest on it.".into()
             }
             None if self.controllers.len() < CONTROLLERS => {
-                "'trefoil quorum join-command' prints the command for the other machines.".into()
+                "'trefoil quorum join-command' prints the command for the other servers.".into()
             }
             None if self.node.is_some() => "'trefoil doctor --guest' tries a guest on this host.".into(),
             None => String::new(),

@@ -108,7 +108,7 @@ pub fn check(args: &StorageArgs, fsid: Option<&str>) -> Result<Vec<Disk>> {
     ensure!(cluster::own_host_name()? != "localhost", named);
     if let Some(conf) = SystemConf::read(fsid)? {
         let has = format!(
-            "Ceph has the address {} on this machine, which cannot change: leave --storage-address out",
+            "Ceph has the address {} on this server, which cannot change: leave --storage-address out",
             conf.address
         );
         ensure!(args.storage_address.is_none_or(|given| given == conf.address), ErrorCode::Precondition.error(has));

@@ -161,7 +161,7 @@ impl Cluster {
         let (host, own) = (own_host_name()?, major(version).unwrap_or_default());
         let theirs = Vec::from_iter(self.versions.iter().map(String::as_str)).join(" and ");
         let other =
-            format!("this machine has Ceph {own}, and the monitors have Ceph {theirs}: use the same Debian release");
+            format!("this server has Ceph {own}, and the monitors have Ceph {theirs}: use the same Debian release");
         ensure!(self.versions.is_empty() || self.versions.contains(own), ErrorCode::Precondition.error(other));
         let runs_elsewhere = |osd: &u32| self.is_up(*osd) && !osd_folder(*osd).exists();
         let is_taken = self.monitors.iter().any(|it| short(&it.host) == host && it.name != name && it.is_in_quorum)
