@@ -180,7 +180,7 @@ replace_server() {
 
   tell 'rack3 stays dead, and a new server takes its name'
   grep -o 'trefoil-recovery-[-_[:alnum:]]*' "$dir/setup" >"$dir/1/root/root/recovery.key"
-  on 1 "$(manual storage.md storage-remove-host | sed "s/controller-3/controller-$(field '*[c["id"] for c in it["controllers"] if c["name"] == "rack3"]' quorum status)/")"
+  on 1 "$(manual host-failures.md storage-remove-host | sed "s/controller-3/controller-$(field '*[c["id"] for c in it["controllers"] if c["name"] == "rack3"]' quorum status)/")"
   cp "$dir/1/root/etc/trefoil/client.toml" "$dir"
   machines reinstall 3
   install_on 3
