@@ -17,10 +17,10 @@ unoptimised = scripts/deps build && scripts/rocksdb && cargo build --locked --wo
 # The shell takes the value from the environment, so it may have any character.
 only = $(if $(ONLY),--only "$$ONLY")
 
-.PHONY: help deps program build install package picture demo accept check test test-long fuzz simulate scale sabotage bench recovery jepsen liveness jepsen-partial jepsen-all jepsen-selftest upgrade qualify pieces fmt
+.PHONY: help deps program build install package site picture demo accept check test test-long fuzz simulate scale sabotage bench recovery jepsen liveness jepsen-partial jepsen-all jepsen-selftest upgrade qualify pieces fmt
 
 help:
-	@echo 'make demo     a whole cloud on this machine, told step by step, verified and removed again (root; STORY=balancing|guests|storage|site-loss|three-servers)'
+	@echo 'make demo     a whole cloud on this computer, told step by step, verified and removed again (root; STORY=balancing|guests|storage|site-loss|three-servers)'
 	@echo 'make accept   what the product promises, tried on clouds of its own: what, bar, seen, verdict'
 	@echo '              (PART=balancing|trust|surfaces|guests|house|networks|hosts|kvm|volumes|everyday|aws|unattended|offsite|sizes ONLY=part of a line)'
 	@echo 'make check    format, clippy and tests of the crates that need neither RocksDB nor libvirt: a minute'
@@ -48,6 +48,7 @@ help:
 	@echo 'make build    the binaries, in $(CARGO_TARGET_DIR)/release'
 	@echo 'make install  what was built, its units, user and directories; where libvirt is, also what confines guests (root; PREFIX=$(PREFIX) UNITS=$(UNITS) DESTDIR=)'
 	@echo 'make package  the Debian packages trefoil, trefoil-host and trefoil-storage, with the images (they need the packages of make deps)'
+	@echo 'make site     the manual as a site with a search, in $(CARGO_TARGET_DIR)/site; checks its links'
 	@echo "make picture  the README's picture of the web console"
 	@echo 'make fmt      write the source in the one format'
 	@echo 'make deps     say which Debian packages are missing; as root, install them and leave their services disabled (FOR=build|test|test-long|demo|ceph)'
@@ -82,6 +83,9 @@ package:
 	@scripts/deps demo && scripts/rocksdb
 	cargo build $(CARGO_FLAGS) --bin trefoil
 	@TREFOIL_BIN=$(PROGRAM) packaging/debian/build $(CARGO_TARGET_DIR)/package
+
+site:
+	@scripts/site $(CARGO_TARGET_DIR)/site
 
 picture:
 	@scripts/deps test && $(call optimised,trefoil accept)

@@ -70,7 +70,7 @@ pub(super) fn page(visit: &Visit, folder: &str, file: &str) -> Result<Page, ApiE
     let content = render(visit, folder, &mut Parser::new_ext(rest, Options::ENABLE_TABLES), false);
     let body = html! {
         div.manual { (content) }
-        p.command { "The package has the whole manual in " code { "/usr/share/doc/trefoil" } "." }
+        p.command { "The package has the whole manual, with a search, in " code { "/usr/share/doc/trefoil/html" } "." }
     };
     Ok(Page::new(title.trim_start_matches("# "), body))
 }
