@@ -25,15 +25,27 @@ impl Offsite {
             format!("{} ({}). {}", self.drill, moment_text(self.drill_at_millis), self.drill_report),
             &self.drill,
         );
-        vec![
+        let pending = if self.lock_pending { "; not in force before the next restore point" } else { "" };
+        let size = format!(
+            "{} in {} objects, with old versions and what older points need (at {})",
+            size_text(self.bucket_bytes),
+            self.bucket_versions,
+            moment_text(self.bucket_measured_at_millis)
+        );
+        let mut facts = vec![
             ("bucket", self.url.clone()),
             (
                 "lock",
-                or(self.lock_millis, duration_text(self.lock_millis), "none: the site's keys can delete everything"),
+                or(
+                    self.lock_millis,
+                    duration_text(self.lock_millis) + pending,
+                    "none: the site's keys can delete everything",
+                ),
             ),
             ("rate", or(self.rate_mbit.into(), format!("{} Mbit/s", self.rate_mbit), "")),
             ("newest point", or(self.point_at_millis, moment_text(self.point_at_millis), "none yet")),
             ("stored", files(self.files, self.stored_bytes)),
+            ("bucket size", or(self.bucket_versions, size, "")),
             (
                 "to upload",
                 files(self.uploads, self.upload_bytes)
@@ -44,7 +56,10 @@ impl Offsite {
             (if self.restored_from_millis == 0 { "a fire would cost" } else { "lost" }, whole + &writes),
             ("not back yet", or(self.returning, self.returning.to_string(), "")),
             ("drill", if self.drill == "running" { self.drill.clone() } else { drill }),
-        ]
+        ];
+        // These would be the site's, as of the restore point.
+        facts.retain(|it| !(self.practice && ["lock", "rate", "newest point", "bucket size", "drill"].contains(&it.0)));
+        facts
     }
 }
 

@@ -220,9 +220,11 @@ impl Command {
                 | E::Announce { .. }
                 | E::AddCloudKey { .. } => Right::Controller,
             },
-            Self::Offsite(crate::OffsiteCommand::Restore { .. } | crate::OffsiteCommand::Note { .. }) => {
-                Right::Controller
-            }
+            Self::Offsite(
+                crate::OffsiteCommand::Restore { .. }
+                | crate::OffsiteCommand::Note { .. }
+                | crate::OffsiteCommand::Practise,
+            ) => Right::Controller,
             Self::Offsite(_) => Right::Operator,
             Self::Upkeep(command) => match command {
                 K::GoDown { .. }

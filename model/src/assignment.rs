@@ -463,7 +463,7 @@ impl State {
             peers,
             router: self.desired_router(node.id, id, &nics).into(),
             nics,
-            outside: network.outside.clone(),
+            outside: if self.is_practice() { Outside::Isolated } else { network.outside.clone() },
             name: network.name.clone(),
             names: common.names,
             groups,

@@ -66,6 +66,10 @@ pub const FORECASTS: u32 = 4;
 /// The level from which reasons and refusals count in the hash by their codes (ADR 0129).
 pub const REASON_CODES: u32 = 4;
 
+/// The level that adds practice restores, records which points a restored cloud descends from, and retries the readers of a damaged
+/// off-site file (ADR 0139).
+pub const RESTORES: u32 = 4;
+
 /// The level that suspends tenants, changes users, and ends rights with their reason (ADR 0131).
 pub const ACCOUNTS: u32 = 4;
 /// The level that gives load balancers a domain, and lets a scaling group retry a refused launch (ADR 0132).

@@ -3,9 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    Digest, Image, ImageId, NodeId, NodeState, Offsite, OffsiteProblem, OffsiteStage, ReplicaState, Stage, State,
-    Telemetry, Timestamp, Vm, VolumeId, VolumeSource, alert::Alert, moment::moment_text, plan::free_disk, setting,
+    Digest, Image, ImageId, NodeId, NodeState, Offsite, OffsiteStage, ReplicaState, Stage, State, Telemetry, Timestamp,
+    Vm, VolumeId, VolumeSource, plan::free_disk, setting,
 };
+
+pub use alerts::alerts;
+pub use backlog::Backlog;
+pub use practice::{practice_id, site_of_practice};
+
+mod alerts;
+mod backlog;
+mod practice;
 
 /// What a machine or a volume comes back with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -193,21 +201,6 @@ impl State {
             || is_newest(|state, it| state.offsite_stage(it).is_some())
     }
 
-    /// Lists the files to upload: those that were begun, then what a restore would use, then older backups; each by age.
-    pub fn offsite_uploads(&self) -> Vec<&Image> {
-        let waits = |image: &&Image| has_copy(image) && self.offsite_stage(image) != Some(&OffsiteStage::Stored);
-        let is_outdated = |image: &Image| {
-            let newest = image.backup.and_then(|of| self.backups_of(of.vm).rfind(|it| !it.is_snapshot()));
-            let newest = newest.or_else(|| self.backups_of_volume(image.of_volume?.volume).next_back());
-            newest.is_some_and(|newest| self.chain(newest).all(|link| link.id != image.id))
-        };
-        let mut all: Vec<&Image> = self.images.values().filter(waits).collect();
-        all.sort_by_cached_key(|image| (self.offsite_stage(image).is_none(), is_outdated(image)));
-        let mut seen = BTreeSet::new();
-        all.retain(|image| seen.insert(image.digest));
-        all
-    }
-
     /// Lists the images that no host has or is getting. Those that machines wait for come first, in the machines' order, and are
     /// marked.
     pub fn offsite_downloads(&self, now: Timestamp) -> Vec<(&Image, bool)> {
@@ -260,53 +253,4 @@ impl State {
             .values()
             .filter(move |it| is_restored && self.volumes_in(it.id).next().is_some() && !is_reached(it.id))
     }
-
-    /// Says how the store is too far behind; empty if it is not.
-    pub fn offsite_lag(&self, now: Timestamp) -> String {
-        let Some(store) = self.offsite() else { return String::new() };
-        let is_old = |at: Timestamp| now.millis_since(at.max(store.set_at)) > self.setting(setting::OFFSITE_BEHIND);
-        let last = store.point.map_or(store.set_at, |point| point.at);
-        if is_old(last) {
-            return format!("it has got no restore point since {}", moment_text(last.0));
-        }
-        let late = self.images.values().find(|it| has_copy(it) && !self.is_in_point(it) && is_old(it.created_at));
-        late.map(|it| format!("it still lacks {} of {}", it.name, moment_text(it.created_at.0))).unwrap_or_default()
-    }
-}
-
-pub fn alerts(state: &State) -> Vec<Alert> {
-    use OffsiteProblem as P;
-    let Some(store) = state.offsite() else { return Vec::new() };
-    let of_problem = |(problem, text): (&P, &String)| {
-        let check = "Check the bucket and the way to it. 'trefoil offsite set' tries it, and takes new keys.";
-        let (kind, what, remedy) = match problem {
-            P::Behind => (
-                "offsite-behind",
-                "is behind",
-                "If the link cannot keep up, raise --rate of 'trefoil offsite set', or the setting backup-full-every.",
-            ),
-            P::Transfers => ("offsite-failing", "fails to move a file", check),
-            P::Points => ("offsite-failing", "takes no restore point", check),
-            P::Sweeps => ("offsite-failing", "cannot be checked or cleaned", check),
-            P::Superseded => (
-                "offsite-superseded",
-                "is used by a cloud that was restored from it",
-                "Switch one of the two off. This one deletes nothing in the bucket any more.",
-            ),
-            P::DrillOverdue => ("offsite-drill", "is overdue for its drill", "Run 'trefoil offsite drill'."),
-        };
-        Alert {
-            id: format!("{problem:?}").to_lowercase(),
-            ..Alert::new(kind, format!("The off-site store {what}: {text}."), remedy)
-        }
-    };
-    let failed = store.drill.iter().filter(|drill| !drill.passed).map(|drill| {
-        let remedy = "Damaged files are uploaded again. Then run 'trefoil offsite drill'.";
-        Alert::new("offsite-drill", format!("The off-site store has failed its drill. {}", drill.report), remedy)
-    });
-    let unsettled = store.is_unsettled.then(|| {
-        let what = "Nothing in the off-site store is deleted, because the quorum was rebuilt.";
-        Alert::new("offsite-unsettled", what, "When all is back, run 'trefoil recovery settle'.")
-    });
-    store.problems.iter().map(of_problem).chain(failed).chain(unsettled).collect()
 }

@@ -300,7 +300,7 @@ impl State {
     /// Returns the VM's requirements for its first node or, if it is placed already, for a node to move to.
     pub(crate) fn need<'a>(&'a self, vm: &'a Vm) -> Need<'a> {
         let networks = || vm.nics.iter().filter_map(|nic| self.networks.get(&nic.network));
-        let mut bridged = networks().filter_map(|network| network.outside.bridge());
+        let mut bridged = networks().filter_map(|network| network.outside.bridge()).filter(|_| !self.is_practice());
         let bridges = std::array::from_fn(|_| bridged.next());
         let mtu = networks().map(|network| network.mtu).max().unwrap_or(0);
         let source = vm.placement.and_then(|placement| self.nodes.get(&placement.node));

@@ -271,6 +271,7 @@ fn place(
     // Cache refusals: free capacity only shrinks during a plan, so later VMs with the same requirements would be refused too.
     let mut refused: BTreeMap<(Need, bool), String> = BTreeMap::new();
     let mut commands = Vec::new();
+    let unmapped: Vec<_> = state.unmapped_pools().map(|pool| pool.id).collect();
     let mut served = queue.served(state.cluster().last_served);
     // Place directors of load balancers before all other VMs, because many VMs are useless without their director.
     let directs = |id: &VmId| state.directed_by(*id).is_some();
@@ -290,6 +291,14 @@ fn place(
         }
         let elsewhere = state.may_be_elsewhere(id).or_else(|| state.awaits_download(vm));
         let loses_disk = released.contains_key(&id);
+        // A VM whose data is on its way keeps its turn. Otherwise those with the shortest downloads would take the capacity.
+        let awaits_pool = !unmapped.is_empty() && state.volumes_of(id).any(|it| unmapped.contains(&it.pool));
+        if awaits_pool || (elsewhere.is_some() && state.may_be_elsewhere(id).is_none()) {
+            let need = Need { volumes: Default::default(), affinity: None, ..need };
+            if let Some(node) = ranking.if_room(vm, |node, extra| state.may_hold(node, need, extra)) {
+                ranking.promise(node, need);
+            }
+        }
         let found = match (&elsewhere, refused.get(&(need, loses_disk))) {
             (Some(reason), _) | (None, Some(reason)) => Err(reason.clone()),
             (None, None) => {
@@ -316,7 +325,7 @@ fn place(
             Err(reason) if *reason != *vm.reason => commands.push(Command::Vm(VmCommand::Defer { vm: id, reason })),
             // Skips all other VMs of this kind. Their needs differ at most in bridges, MTU and hardware, which the recorded reason
             // would name if it mattered.
-            Err(_) if elsewhere.is_none() && !loses_disk && need.volumes.local_bytes == 0 => {
+            Err(_) if elsewhere.is_none() && !awaits_pool && !loses_disk && need.volumes.local_bytes == 0 => {
                 kind.into_iter().for_each(|kind| served.close(kind))
             }
             Err(_) => {}

@@ -126,7 +126,7 @@ impl State {
     }
 
     fn goes_out(&self, network: NetworkId) -> bool {
-        self.networks.get(&network).is_some_and(|row| row.outside == Outside::Nat)
+        !self.is_practice() && self.networks.get(&network).is_some_and(|row| row.outside == Outside::Nat)
     }
 
     pub(crate) fn has_uplink(&self, node: NodeId) -> bool {
@@ -135,6 +135,9 @@ impl State {
 
     /// Computes the desired state of the network's router on this host. `nics` are the host's cards in that network.
     pub(crate) fn desired_router(&self, node: NodeId, network: NetworkId, nics: &[DesiredNic]) -> DesiredRouter {
+        if self.is_practice() {
+            return DesiredRouter { node, ..DesiredRouter::default() };
+        }
         let gateway = self.exit_of(network, node).filter(|exit| *exit != node);
         let connection_limit = self.settings.get(crate::setting::CONNECTION_LIMIT).copied();
         let mut desired = DesiredRouter { node, gateway, connection_limit, ..DesiredRouter::default() };

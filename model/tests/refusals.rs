@@ -31,6 +31,7 @@ mod limits;
 mod machines;
 mod moves;
 mod nics;
+mod offsite_restores;
 mod outages;
 mod passthrough;
 mod references;

@@ -113,7 +113,7 @@ pub(crate) fn decode(stored: &[u8], key: &dyn age::Identity, most: u64) -> Resul
 
 impl Store {
     /// Names a part, or without a number the index.
-    fn object(&self, file: &File, number: Option<u64>) -> String {
+    pub(crate) fn object(&self, file: &File, number: Option<u64>) -> String {
         format!(
             "{}{}/{}.zst.age",
             self.prefix("data"),

@@ -4,19 +4,24 @@
 //! trefoil-1/points/CLOUD/TIME-EPOCH-KEY.zst.age   signed; names a quorum backup and a catalogue of files
 //! trefoil-1/data/CLOUD/FOLDER/NUMBER.zst.age      a file, in parts; index.zst.age has their versions and digests
 //! trefoil-1/epochs/CLOUD/EPOCH.pem                proves that a quorum was rebuilt
+//! trefoil-1/epochs/CLOUD/reclaim-NUMBER.json      signed; gives up other histories
 //! ```
 
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
 pub use file::{Damage, File, Part, new_key, unique};
+pub use history::{History, Lineage, Reclaim};
 pub use point::{Catalogue, Entry, Found, Point, Reader};
 use s3::{Lock, S3};
+pub use usage::Usage;
 
 mod file;
+mod history;
 mod point;
 pub mod s3;
 mod sweep;
+mod usage;
 
 /// Another layout gets another number.
 const ROOT: &str = "trefoil-1";
@@ -65,6 +70,8 @@ pub enum Work {
     Download,
     /// Reads all of it, and keeps nothing.
     Verify,
+    /// Only asks whether the bucket answers.
+    Probe,
 }
 
 /// What a host answers each second. All but the first kind end the transfer.
@@ -77,6 +84,29 @@ pub enum Progress {
 }
 
 impl Store {
+    /// A practice restore gets its site's part, and can only read it.
+    pub fn of(s3: S3, cluster: &str) -> Self {
+        match model::offsite::site_of_practice(cluster) {
+            Some(site) => Self { s3: s3.read_only(), cloud: site.into() },
+            None => Self { s3, cloud: cluster.into() },
+        }
+    }
+
+    pub fn patient(&self) -> Self {
+        Self { s3: self.s3.patient(), ..self.clone() }
+    }
+
+    /// Makes one small request. Servers refuse a signature whose time is 15 minutes off, so it also proves the caller's clock.
+    pub async fn probe(&self) -> Result<()> {
+        self.s3.versions(&self.prefix("epochs")).await.map(drop)
+    }
+
+    /// Returns until when the file's index is locked. It is the last object that is written.
+    pub async fn lock_of(&self, file: &File) -> Result<Lock> {
+        let version = if file.index.version.is_empty() { "null" } else { &file.index.version };
+        self.s3.lock_in_force(&self.object(file, None), version).await
+    }
+
     fn prefix(&self, kind: &str) -> String {
         format!("{ROOT}/{kind}/{}/", self.cloud)
     }

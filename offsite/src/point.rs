@@ -1,6 +1,6 @@
 //! Restore points. age does not say who wrote a file, so the authority signs each point, and digests lead from it to every byte.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use api::{
@@ -13,8 +13,9 @@ use model::{Digest, OffsiteStage, State, moment::moment_text};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Damage, File, ROOT, Store,
+    Damage, File, History, Lineage, ROOT, Store,
     file::{decode, encode, identity},
+    history,
     s3::{Lock, S3, Version},
 };
 
@@ -33,6 +34,9 @@ pub struct Point {
     pub keys: Vec<String>,
     pub quorum: File,
     pub catalogue: File,
+    /// As [`Lineage::ancestors`].
+    #[serde(default)]
+    pub ancestors: BTreeMap<u64, u64>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -138,6 +142,8 @@ pub struct Found {
     pub skipped: Vec<String>,
     /// The times of all points of this key.
     pub times: BTreeSet<u64>,
+    /// Those of all epochs, up to the time that was asked for. Empty if a cloud has read its own.
+    pub histories: Vec<History>,
 }
 
 impl Reader {
@@ -171,9 +177,59 @@ impl Reader {
         Ok(checked().ok_or_else(|| damage("is not signed by this cloud"))?)
     }
 
-    /// Finds the newest readable point, up to a time if one is given. Points that the server has had since then come before
-    /// those that only claim that age.
+    /// Finds the newest readable point, up to a time if one is given. Fails if the bucket has two histories.
     pub async fn find(&self, s3: &S3, until: Option<u64>) -> Result<Found> {
+        self.find_in_history(s3, until, None).await
+    }
+
+    /// Works like [`Self::find`], in the history of this epoch and in what it descends from.
+    pub async fn find_in_history(&self, s3: &S3, until: Option<u64>, epoch: Option<u64>) -> Result<Found> {
+        let (mut all, times) = self.candidates(s3, until).await?;
+        let (histories, refused) = self.signed_histories(s3, &all).await?;
+        let first = histories.first().ok_or_else(|| Damage(format!("no restore point can be read: {}", refused[0])))?;
+        let store = Store { s3: s3.clone(), cloud: first.cloud.clone() };
+        let lineage = &history::choose(&histories, &store.newest_reclaim(&self.ca_pem).await?, epoch)?.lineage;
+        // The points of an epoch without any readable one stay, so that they are named as passed over.
+        all.retain(|it| {
+            lineage.has(it.epoch, it.made_at) || histories.iter().all(|known| known.lineage.epoch != it.epoch)
+        });
+        Ok(Found { histories, ..self.read_newest(s3, &all, times).await? })
+    }
+
+    /// Works like [`Self::find`] for a running cloud, which reads its own epoch and those that it comes from.
+    pub async fn find_own(&self, s3: &S3, until: Option<u64>, lineage: &Lineage) -> Result<Found> {
+        let (mut all, times) = self.candidates(s3, until).await?;
+        all.retain(|it| lineage.end_of(it.epoch).is_some());
+        ensure!(!all.is_empty(), ErrorCode::NotFound.error("all restore points of that time are of other histories"));
+        self.read_newest(s3, &all, times).await
+    }
+
+    pub async fn histories(&self, s3: &S3) -> Result<Vec<History>> {
+        Ok(self.signed_histories(s3, &self.candidates(s3, None).await?.0).await?.0)
+    }
+
+    /// Opens the newest point of each epoch, because a name proves nothing. Also returns why others were passed over.
+    async fn signed_histories(&self, s3: &S3, all: &[Listed]) -> Result<(Vec<History>, Vec<String>)> {
+        let (mut histories, mut refused) = (BTreeMap::new(), Vec::new());
+        for listed in all.iter().rev() {
+            if histories.contains_key(&listed.epoch) {
+                continue;
+            }
+            match self.open(s3, listed).await {
+                Ok(Point { epoch, ancestors, made_at, .. }) => {
+                    let times: BTreeSet<_> = all.iter().filter(|it| it.epoch == epoch).map(|it| it.made_at).collect();
+                    let (cloud, lineage) = (listed.cloud.clone(), Lineage { epoch, ancestors });
+                    histories.insert(listed.epoch, History { cloud, lineage, newest: made_at, points: times.len() });
+                }
+                Err(error) => refused.push(error.downcast::<Damage>()?.0),
+            }
+        }
+        Ok((histories.into_values().collect(), refused))
+    }
+
+    /// Lists this key's points up to a time, the best last, and returns the times of all. Points that the server has had since then
+    /// are better than those that only claim that age.
+    async fn candidates(&self, s3: &S3, until: Option<u64>) -> Result<(Vec<Listed>, BTreeSet<u64>)> {
         let missing = |why: String| anyhow!(ErrorCode::NotFound.error(why));
         let (mut all, tag) = (list(s3, &format!("{ROOT}/points/")).await?, key_tag(&self.ca_pem)?);
         all.retain(|it| it.version.bytes > 0);
@@ -190,6 +246,10 @@ impl Reader {
             all.sort_by_key(|it| it.version.written_millis <= until.saturating_add(WRITING_MILLIS));
             ensure!(!all.is_empty(), missing(format!("the oldest restore point is of {}", moment_text(oldest))));
         }
+        Ok((all, times))
+    }
+
+    async fn read_newest(&self, s3: &S3, all: &[Listed], times: BTreeSet<u64>) -> Result<Found> {
         let mut skipped = Vec::new();
         for listed in all.iter().rev() {
             let store = Store { s3: s3.clone(), cloud: listed.cloud.clone() };
@@ -201,7 +261,7 @@ impl Reader {
                 Ok((quorum, catalogue, point)) => {
                     let backup = tokio::task::spawn_blocking(move || quorum_backup::read(&quorum[..], |_| {})).await?;
                     let backup = backup.with_context(|| format!("the state of {}", point.name))?;
-                    return Ok(Found { store, point, backup, catalogue, skipped, times });
+                    return Ok(Found { store, point, backup, catalogue, skipped, times, histories: Vec::new() });
                 }
                 Err(error) => skipped.push(error.downcast::<Damage>()?.0),
             }
@@ -215,6 +275,12 @@ impl Store {
         let mut all = Vec::new();
         self.verify(file, &file.open_key(&point.keys)?, |part| all.extend_from_slice(part)).await?;
         Ok(all)
+    }
+
+    /// Returns the times of all points, by their names.
+    pub async fn point_times(&self) -> Result<BTreeSet<u64>> {
+        let all = list(&self.s3, &self.prefix("points")).await?;
+        Ok(all.iter().filter(|it| it.version.bytes > 0).map(|it| it.made_at).collect())
     }
 
     pub(crate) async fn catalogue(&self, point: &Point) -> Result<Catalogue> {

@@ -10,17 +10,26 @@ use object_store::{
     list::{PaginatedListOptions, PaginatedListStore},
 };
 
+use failure::Failure;
 use netrc::Netrc;
-use transport::{Failure, Transport, Variables};
+use request::Server;
+use transport::{Transport, Variables};
 
 mod authorities;
+mod failure;
+mod list;
 mod netrc;
+#[cfg(test)]
+mod provider_tests;
+mod request;
 #[cfg(test)]
 mod tests;
 mod transport;
 mod versions;
+mod xml;
 
-pub use versions::{Lock, Version};
+pub use list::Version;
+pub use versions::Lock;
 
 const FORMS: &str = "must be https://HOST/BUCKET or https://BUCKET.HOST, without keys or a folder";
 /// Limits an object: it is held in memory, and sent by one request.
@@ -40,7 +49,9 @@ pub struct S3 {
     store: AmazonS3,
     patient: AmazonS3,
     transport: Transport,
-    region: String,
+    server: Arc<Server>,
+    is_read_only: bool,
+    report_retry: Option<fn(&str)>,
     /// Of the requests that the library cannot make.
     retry: RetryConfig,
 }
@@ -106,7 +117,7 @@ impl S3 {
     pub fn without_pauses(self) -> Result<Self> {
         let backoff =
             BackoffConfig { init_backoff: Duration::from_millis(1), max_backoff: Duration::from_millis(5), ..BACKOFF };
-        Self::build(checked(&self.url)?, &self.region, self.store.credentials().clone(), self.transport, backoff)
+        Self::build(checked(&self.url)?, &self.region(), self.store.credentials().clone(), self.transport, backoff)
     }
 
     fn build(
@@ -135,14 +146,30 @@ impl S3 {
             store: store(BRIEF)?,
             patient: store(LONG)?,
             transport,
-            region: region.into(),
-            retry: BRIEF,
+            server: Arc::new(Server::in_region(region)),
+            is_read_only: false,
+            report_retry: None,
+            retry: RetryConfig { backoff, ..BRIEF },
         })
     }
 
     /// Returns the same bucket for work that nobody waits for: a request is repeated for longer.
     pub fn patient(&self) -> Self {
-        Self { store: self.patient.clone(), retry: LONG, ..self.clone() }
+        Self {
+            store: self.patient.clone(),
+            retry: RetryConfig { backoff: self.retry.backoff.clone(), ..LONG },
+            ..self.clone()
+        }
+    }
+
+    /// Returns the same bucket, which tells `report` of each long pause before a retry.
+    pub fn reporting_retries(self, report: fn(&str)) -> Self {
+        Self { report_retry: Some(report), ..self }
+    }
+
+    /// Returns the same bucket, in which no version can be written, locked or deleted.
+    pub(crate) fn read_only(self) -> Self {
+        Self { is_read_only: true, ..self }
     }
 
     /// Returns the object; `None` when the server says that it does not exist.

@@ -3,50 +3,14 @@
 //! Within an epoch, a folder that has left the state never returns to a point. So the oldest kept point of each epoch names every
 //! older folder that any later one needs, and no other catalogue has to be read.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use anyhow::Result;
-use api::tls::{CertificateAuthority, Signer};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::{Damage, REQUESTS, Reader, Store, point, s3::Version};
 
 impl Store {
-    /// Records this quorum's epoch, and returns the object that proves a higher one.
-    pub async fn claim(&self, authority: &CertificateAuthority) -> Result<Option<String>> {
-        let epoch = authority.number()?.epoch;
-        let (own, all) =
-            (format!("{}{epoch}.pem", self.prefix("epochs")), self.s3.versions(&self.prefix("epochs")).await?);
-        for other in all.iter().filter(|it| it.key != own && (1..1 << 16).contains(&it.bytes)) {
-            let pem = self.s3.get_version(&other.key, &other.id).await?.unwrap_or_default();
-            if Signer::proven(&String::from_utf8_lossy(&pem), &authority.ca_pem)
-                .is_ok_and(|signer| signer.number.epoch > epoch)
-            {
-                return Ok(Some(other.key.clone()));
-            }
-        }
-        if epoch > 0 && !all.iter().any(|it| it.key == own && it.bytes > 0) {
-            self.s3.put_version(&own, authority.cert_pem.clone().into(), 0, 0).await?;
-        }
-        Ok(None)
-    }
-
-    /// Counts the objects in each folder.
-    pub async fn folders(&self) -> Result<BTreeMap<String, u64>> {
-        let (prefix, mut folders, mut last) = (self.prefix("data"), BTreeMap::<String, u64>::new(), String::new());
-        let count = |version: Version| {
-            let Some((folder, _)) = version.key.strip_prefix(&prefix).and_then(|rest| rest.split_once('/')) else {
-                return;
-            };
-            let objects = folders.entry(folder.into()).or_default();
-            if version.bytes > 0 && version.key != last {
-                (*objects, last) = (*objects + 1, version.key);
-            }
-        };
-        self.s3.visit_versions(&prefix, count).await?;
-        Ok(folders)
-    }
-
     /// Keeps the points since `from`, and the one that was the newest then. Of `unknown`, the folders that the state does not
     /// have, deletes those that none of them needs.
     pub async fn sweep(&self, reader: &Reader, unknown: Vec<String>, from: u64, now: u64) -> Result<()> {
@@ -63,7 +27,7 @@ impl Store {
         }
         let Some(first) = first else { return Ok(()) };
         let (mut needed, mut epochs, mut before) = (BTreeSet::new(), BTreeSet::new(), u64::MAX);
-        let mut unreadable = BTreeSet::new();
+        let (mut unreadable, reclaim) = (BTreeSet::new(), self.newest_reclaim(&reader.ca_pem).await?);
         for listed in &points {
             let is_gone = listed.made_at < first
                 && epochs.is_empty()
@@ -77,6 +41,7 @@ impl Store {
                     needed.extend(folders);
                     before = before.min(as_of).min(listed.made_at);
                 }
+                None if reclaim.gives_up(listed.epoch, listed.made_at) => {}
                 None => drop(unreadable.insert(listed.epoch)),
             }
         }

@@ -27,7 +27,12 @@ pub struct State {
     pub hides_missing: bool,
     /// Answers everything with this status and code.
     pub refusal: Option<(u16, &'static str)>,
+    /// Gets each request's head first, and may answer it.
+    pub script: Option<Script>,
 }
+
+/// Returns the status, further header lines, and the body.
+pub type Script = Box<dyn FnMut(&str) -> Option<(u16, String, String)> + Send>;
 
 impl Mock {
     /// Serves until the runtime ends. Returns the server, and its `http://HOST`.
@@ -59,6 +64,13 @@ impl Mock {
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
             let mut body = vec![0; length.unwrap_or(0)];
             socket.read_exact(&mut body).await?;
+            let scripted = self.state().script.as_mut().and_then(|script| script(&head));
+            if let Some((status, headers, body)) = scripted {
+                self.state().requests.push(head);
+                let answer = format!("HTTP/1.1 {status} -\r\n{headers}content-length: {}\r\n\r\n{body}", body.len());
+                socket.write_all(answer.as_bytes()).await?;
+                continue;
+            }
             let answer = self.state().answer(&head, body);
             let Some((status, body)) = answer else {
                 return socket.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\ncut").await;
@@ -104,14 +116,20 @@ impl State {
         let mut words = head.split(' ');
         let (method, path) = (words.next()?, words.next()?);
         if let Some((bucket, query)) = path.split_once('?') {
-            let prefix = query.split('&').find_map(|pair| pair.strip_prefix("prefix="))?.replace("%2F", "/");
+            let prefix = query.split('&').find_map(|pair| pair.strip_prefix("prefix="));
+            let Some(prefix) = prefix.map(|it| it.replace("%2F", "/")) else { return error(501, "NotImplemented") };
             let folder = format!("{}/{prefix}", bucket.trim_end_matches('/'));
-            if query.starts_with("versions") {
-                let versions = self.objects.iter().filter_map(|(key, object)| {
+            let entries = |tag: &str| {
+                String::from_iter(self.objects.iter().filter_map(|(key, object)| {
                     let (name, bytes) = (key.strip_prefix(&folder)?, object.len());
-                    Some(format!("<Version><Key>{prefix}{name}</Key><Size>{bytes}</Size></Version>"))
-                });
-                return text(200, format!("<ListVersionsResult>{}</ListVersionsResult>", String::from_iter(versions)));
+                    Some(format!("<{tag}><Key>{prefix}{name}</Key><Size>{bytes}</Size></{tag}>"))
+                }))
+            };
+            if query.starts_with("list-type") && !query.contains("delimiter") {
+                return text(200, format!("<ListBucketResult>{}</ListBucketResult>", entries("Contents")));
+            }
+            if query.starts_with("versions") {
+                return text(200, format!("<ListVersionsResult>{}</ListVersionsResult>", entries("Version")));
             }
             let names = self.objects.keys().filter_map(|key| Some(key.strip_prefix(&folder)?.split_once('/')?.0));
             let folders =

@@ -122,6 +122,7 @@ fn three_machines_are_installed_by_the_manual_and_live_on() {
         include_str!("../src/accept/machines.sh"),
         include_str!("../src/accept/servers/three.sh"),
         include_str!("../src/accept/offsite/life.sh"),
+        include_str!("../src/accept/offsite/practice.sh"),
         include_str!("../src/accept/offsite/site.sh"),
         include_str!("../src/accept/offsite/site-loss.sh"),
     ];

@@ -41,6 +41,7 @@ mod manual;
 mod moving;
 mod networks;
 mod offsite;
+mod offsite_restores;
 mod partial_failures;
 mod people;
 mod probe;

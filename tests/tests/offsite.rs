@@ -230,7 +230,7 @@ async fn damage_is_named_and_mended_and_spares_the_other_machines() {
         assert!(cloud.vm_is(name, "failed").await.reason.contains(why));
     }
     assert!(
-        point(&cloud, &s3, None).await.store.claim(&former).await.unwrap().is_some(),
+        point(&cloud, &s3, None).await.store.claim(&former, &Default::default()).await.unwrap().is_some(),
         "the old cloud would go on deleting"
     );
     cloud.stop().await;

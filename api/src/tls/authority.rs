@@ -171,6 +171,22 @@ impl RecoveryKey {
         Ok(format!("{SSH_TYPE} {}", base64::prelude::BASE64_STANDARD.encode(key)))
     }
 
+    /// # Errors
+    /// When the key cannot sign.
+    pub fn sign_document(&self, document: &[u8]) -> Result<Vec<u8>, TlsError> {
+        Ok(rcgen::SigningKey::sign(&self.pair()?, &[DOCUMENT, document].concat())?)
+    }
+
+    /// Returns whether the key that has made a cloud's certificate has signed the document.
+    pub fn has_signed(ca_pem: &str, document: &[u8], signature: &[u8]) -> bool {
+        let Ok(der) = certificate_der(ca_pem) else { return false };
+        x509_parser::parse_x509_certificate(&der).is_ok_and(|(_, ca)| {
+            let public = &ca.public_key().subject_public_key.data;
+            let key = ring::signature::UnparsedPublicKey::new(&ring::signature::ED25519, public);
+            key.verify(&[DOCUMENT, document].concat(), signature).is_ok()
+        })
+    }
+
     fn pair(&self) -> Result<KeyPair, TlsError> {
         let der = [&PKCS8_ED25519[..], &self.0].concat();
         Ok(KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(der), &PKCS_ED25519)?)

@@ -93,7 +93,7 @@ impl Core {
     }
 
     /// Returns the secret keys, the present one first.
-    pub(super) async fn all_cloud_keys(&self) -> Result<Vec<String>> {
+    pub async fn all_cloud_keys(&self) -> Result<Vec<String>> {
         let present = self.present_cloud_key().await?;
         let mut others = self.cloud_keys()?;
         others.remove(&present.to_public().to_string());

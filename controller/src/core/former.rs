@@ -67,7 +67,8 @@ async fn outranked(core: &Core, tls: &ClientTls) -> Option<Alert> {
 
 fn addresses(state: &State) -> Vec<String> {
     let (former, present): (Vec<_>, Vec<_>) = state.controllers().values().partition(|row| row.removed);
-    let is_open = state.quorum().epoch > 0 && (present.len() == 1 || state.quorum().rebuilding.is_some());
+    let is_open =
+        state.quorum().epoch > 0 && !state.is_practice() && (present.len() == 1 || state.quorum().rebuilding.is_some());
     let unused = former.iter().filter(|row| is_open && present.iter().all(|it| it.address != row.address));
     unused.map(|row| row.address.clone()).collect::<std::collections::BTreeSet<_>>().into_iter().collect()
 }

@@ -21,6 +21,8 @@ pub enum Purpose {
     /// Nobody is asked, and nobody will obey.
     Trial,
     Real(Overrides),
+    /// Nobody is asked, and only new hosts will obey.
+    Practice,
 }
 
 /// The checks that an operator has overruled.

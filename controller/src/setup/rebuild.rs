@@ -75,7 +75,16 @@ pub async fn restore_site(
 ) -> Result<InitOutcome> {
     api::address::check(&args.advertise)?;
     fresh(&args.data)?;
-    from_backup(args, found.backup, Some(recovery), purpose, Some((found.point, access))).await
+    let highest_epoch = found.histories.iter().map(|it| it.lineage.epoch).max().unwrap_or(0);
+    from_backup(args, found.backup, Some(recovery), purpose, Some(Site { point: found.point, access, highest_epoch }))
+        .await
+}
+
+struct Site {
+    point: offsite::Point,
+    access: offsite::Access,
+    /// Of all histories in the bucket.
+    highest_epoch: u64,
 }
 
 async fn from_backup(
@@ -83,25 +92,33 @@ async fn from_backup(
     backup: quorum_backup::Backup,
     recovery: Option<RecoveryKey>,
     purpose: Purpose,
-    site: Option<(offsite::Point, offsite::Access)>,
+    site: Option<Site>,
 ) -> Result<InitOutcome> {
     ensure!(backup.format > 0 || recovery.is_none(), NO_KEY_IN_FORMAT_0);
     let (header, state) = (backup.header, backup.state);
     let is_trial = matches!(purpose, Purpose::Trial);
     let epoch = epoch::next(&state, header.index, &header.ca_pem, purpose).await?;
+    // Two histories must not share an epoch.
+    let epoch = site.as_ref().map_or(epoch, |site| epoch.max(site.highest_epoch + 1));
     let (mut authority, mut recovery_key) = first_authority(epoch, &header.cluster, &header.ca_pem, recovery.clone())?;
-    if is_trial {
-        (authority, recovery_key) = (first_authority(epoch, &header.cluster, "", None)?.0, None);
+    let is_practice = matches!(purpose, Purpose::Practice);
+    let cluster = if is_practice { model::offsite::practice_id(&header.cluster) } else { header.cluster.clone() };
+    if is_trial || is_practice {
+        (authority, recovery_key) = (first_authority(epoch, &cluster, "", None)?.0, None);
     }
     if let Some(recovery) = recovery.filter(|_| !is_trial) {
         crate::core::cloud_keys::restore(&args.data, &state, &recovery)?;
     }
-    let mut then = None;
-    if let Some((point, access)) = site {
+    let mut then = Vec::new();
+    if let Some(Site { point, access, .. }) = site {
         let sealed = crate::core::cloud_keys::adopt(&args.data, &point.keys, access.keys.as_bytes())?;
         let former = state.offsite().context("the point's state has no off-site store")?.config.clone();
         let config = model::OffsiteConfig { url: access.bucket()?.url, region: access.region, sealed, ..former };
-        then = Some(Command::Offsite(model::OffsiteCommand::Restore { config, point: header.made_at }));
+        then.push(Command::Offsite(model::OffsiteCommand::Restore { config, point: header.made_at }));
+    }
+    if is_practice {
+        then.push(Command::Cloud(CloudCommand::RaiseLevel { level: model::level::LATEST }));
+        then.push(Command::Offsite(model::OffsiteCommand::Practise));
     }
     let id = state.next_founder();
     let identity = authority.issue(&id.to_string())?;
@@ -112,7 +129,7 @@ async fn from_backup(
     let config = Config {
         id: id.0,
         name: args.name,
-        cluster: header.cluster.clone(),
+        cluster: cluster.clone(),
         epoch,
         listen: args.listen,
         advertise: args.advertise,
@@ -123,7 +140,7 @@ async fn from_backup(
     };
     begin(&args.data, (state, backup.archive), header.term, &config, identity, Some((args.operator, digest)), then)
         .await?;
-    Ok(InitOutcome { cluster: header.cluster, operator_token, ca_pem: authority.ca_pem, recovery_key })
+    Ok(InitOutcome { cluster, operator_token, ca_pem: authority.ca_pem, recovery_key })
 }
 
 pub struct RecoverArgs {
@@ -267,7 +284,7 @@ pub async fn recover(args: RecoverArgs) -> Result<Recovered> {
     let config = Config { epoch, ..old };
     authority.save(&building)?;
     identity.save(&building)?;
-    begin(&building, (remains.state, remains.archive), remains.last.term, &config, identity, None, None).await?;
+    begin(&building, (remains.state, remains.archive), remains.last.term, &config, identity, None, Vec::new()).await?;
     fs::rename(&building, &ready)?;
     sync(&args.data)?;
     exchange(&args.data)?;
@@ -317,7 +334,7 @@ async fn begin(
     config: &Config,
     identity: Identity,
     operator: Option<(String, Digest)>,
-    then: Option<Command>,
+    then: Vec<Command>,
 ) -> Result<()> {
     let start = Position { term: term + 1, leader: config.id, index: config.epoch * INDICES_PER_SECOND };
     let (place, address) = (data.to_owned(), config.advertise.clone());
@@ -327,6 +344,14 @@ async fn begin(
     let mut leadership = replica.watch_leadership();
     let leads = leadership.wait_for(|now| now.leading);
     tokio::time::timeout(ELECTION, leads).await.context("the new quorum elected no leader")??;
+    // The bucket has just accepted this clock. Taken later, the time since the point would be billed as running.
+    if !then.is_empty()
+        && let Err(error) = replica.accept_clock().await
+    {
+        tracing::debug!(%error, "the cloud's time is ahead, and stays so");
+    }
+    let as_operator =
+        Actor::User { name: operator.as_ref().map(|it| it.0.clone()).unwrap_or_default(), role: model::Role::Operator };
     let rebuild = Command::Cloud(CloudCommand::Rebuild {
         epoch: config.epoch,
         controller: ControllerId(config.id),
@@ -335,9 +360,8 @@ async fn begin(
         operator,
     });
     for command in [rebuild].into_iter().chain(then) {
-        let rebuilt = replica
-            .propose(Proposal { request: None, actor: Actor::System, command, basis: Default::default() })
-            .await?;
+        let actor = if Actor::System.may(&command) { Actor::System } else { as_operator.clone() };
+        let rebuilt = replica.propose(Proposal { request: None, actor, command, basis: Default::default() }).await?;
         rebuilt.applied.context("the quorum was not rebuilt")?;
     }
     bind_key(&replica, &credentials).await?;

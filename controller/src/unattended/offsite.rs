@@ -13,10 +13,13 @@ use tokio::time::{Instant, sleep};
 use crate::core::Core;
 
 mod drill;
+mod locks;
 mod points;
 mod transfers;
 
 const TICK: Duration = Duration::from_millis(500);
+/// Enough for a request's URL and the server's message.
+const MAX_PROBLEM_CHARS: usize = 700;
 
 /// The leader, for as long as the store's settings stay as they are.
 struct Keeper<'a> {
@@ -40,6 +43,10 @@ pub(super) async fn work(core: &Arc<Core>) {
                 sleep(TICK).await;
             }
         };
+        if keeper.read(State::is_practice) {
+            tokio::select! { () = stays => {}, () = Box::pin(keeper.move_files()) => {} }
+            continue;
+        }
         tokio::select! {
             () = stays => {}
             () = Box::pin(keeper.move_files()) => {}
@@ -92,7 +99,7 @@ impl Keeper<'_> {
 
     /// Records a problem, or with an empty text its end.
     async fn set_problem(&self, problem: OffsiteProblem, text: String) {
-        let text: String = text.chars().filter(|it| !it.is_control()).take(300).collect();
+        let text: String = text.chars().filter(|it| !it.is_control()).take(MAX_PROBLEM_CHARS).collect();
         if self.row().problems.get(&problem).map_or("", |it| it) != text {
             self.note(OffsiteNews::Problem(problem, text)).await.ok();
         }
@@ -105,9 +112,10 @@ impl Keeper<'_> {
     }
 
     async fn watch_the_time(&self) {
+        let mut backlog = model::offsite::Backlog::default();
         loop {
             let (now, due) = (self.now(), self.drill_due_at());
-            let (lag, grace) = self.read(|state| (state.offsite_lag(now), state.setting(setting::OFFSITE_BEHIND)));
+            let (lag, grace) = self.read(|state| (backlog.lag(state, now), state.setting(setting::OFFSITE_BEHIND)));
             self.set_problem(OffsiteProblem::Behind, lag).await;
             let overdue = (now.millis_since(due) > grace).then(|| format!("it was due at {}", moment_text(due.0)));
             self.set_problem(OffsiteProblem::DrillOverdue, overdue.unwrap_or_default()).await;

@@ -6,6 +6,7 @@ pub(super) mod image;
 mod offsite;
 pub(super) mod pending_image;
 pub(super) mod pool;
+mod practice;
 pub(super) mod rehearsal;
 pub(super) mod schedule;
 mod site_loss;

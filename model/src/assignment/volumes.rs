@@ -30,7 +30,7 @@ impl State {
             vm: row.vm,
         };
         DesiredStorage {
-            pools: self.storage_pools.values().map(pool).collect(),
+            pools: self.storage_pools.values().filter(|it| !self.is_site_ceph(&it.fsid)).map(pool).collect(),
             jobs: jobs.filter_map(|id| self.desired_job(node, self.storage_jobs.get(id)?)).collect(),
             claims: self.volumes_by(self.index.storage.by_node.get(&node.id)).filter_map(claim).collect(),
             fences: self.fences_of(node.id).map(fence).collect(),

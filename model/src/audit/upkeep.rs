@@ -91,7 +91,7 @@ pub(super) fn of_offsite(see: &Sight, command: &crate::OffsiteCommand) -> Option
         C::Ask { drill } => (if *drill { "offsite drill" } else { "offsite sync" }, "offsite".into()),
         C::MapPool { from, .. } => ("offsite map-pool", from.to_string()),
         C::Fetch { chain } => ("offsite fetch", chain.last().map(|it| it.0.name.clone()).unwrap_or_default()),
-        C::Restore { .. } | C::Note { .. } => return None,
+        C::Restore { .. } | C::Note { .. } | C::Practise => return None,
     };
     Some((action, named(&name, facts)))
 }

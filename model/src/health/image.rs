@@ -53,6 +53,11 @@ fn of_copies(state: &State, image: &Image) -> Health {
         [] if there.is_empty() && state.is_only_offsite(image.id) => {
             return Health::new(Grade::Down, "it is on its way from the off-site store".to_owned());
         }
+        [] if there.is_empty() && matches!(state.offsite_stage(image), Some(crate::OffsiteStage::Damaged(_))) => (
+            "its copy in the off-site store cannot be read".into(),
+            "'trefoil offsite show' says why. Repair or complete the bucket, then run 'trefoil offsite sync'.".into(),
+            true,
+        ),
         [] if there.is_empty() => {
             let asked = |node: &Node| matches!(image.replicas.get(&node.id), Some(ReplicaState::Lost(_)));
             let (why, remedy) = match state.bucket_hosts().map(asked).min() {

@@ -77,6 +77,9 @@ pub fn of_nat_gateway(state: &State, row: &crate::NatGateway) -> Health {
 
 /// An address is no better than what it leads to.
 pub fn of_floating_ip(state: &State, telemetry: &Telemetry, row: &FloatingIp) -> Health {
+    if state.is_practice() {
+        return Health::new(Grade::Off, "a practice restore claims no address");
+    }
     let of_owner = |network| {
         let owner = state.owner_of(row);
         let applied = answering(state, owner).map(|host| applied::of_address(state, row.ip, network, host));

@@ -1,10 +1,10 @@
 //! The off-site store: a bucket with copies of all images and backups, and restore points of the state (ADR 0124).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Digest, Image, ImageId, StoragePoolId, Timestamp};
+use crate::{Digest, Image, ImageId, Resource, StoragePoolId, Timestamp, offsite::Cover};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offsite {
@@ -21,6 +21,21 @@ pub struct Offsite {
     pub is_unsettled: bool,
     /// The time of the point that this cloud was restored from, until `recovery settle`.
     pub restored_from: Option<Timestamp>,
+    /// The earlier epochs that this state comes from, each with the time up to which it continues their points.
+    pub ancestors: BTreeMap<u64, Timestamp>,
+    pub usage: Option<OffsiteUsage>,
+    /// In a practice restore, the fsids of the site's Ceph clusters. No host hears of their pools.
+    pub site_cephs: BTreeSet<String>,
+    /// The machines and volumes that have failed for a damaged file, each with the image and the cover that it was to get.
+    pub failed_readers: Vec<(Resource, ImageId, Cover)>,
+}
+
+/// All versions of the cloud's objects, by the bucket's list.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OffsiteUsage {
+    pub at: Timestamp,
+    pub bytes: u64,
+    pub versions: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,6 +143,14 @@ pub enum OffsiteCommand {
     Restore { config: OffsiteConfig, point: Timestamp },
     /// Record what the leader has done with the bucket at this URL.
     Note { url: String, news: OffsiteNews },
+    /// Make a cloud that was just restored a practice, which touches nothing of its site.
+    Practise,
+}
+
+impl OffsiteCommand {
+    pub(crate) fn is_of_restores_level(&self) -> bool {
+        matches!(self, Self::Practise | Self::Note { news: OffsiteNews::Usage(_), .. })
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -152,6 +175,7 @@ pub enum OffsiteNews {
         passed: bool,
         report: String,
     },
+    Usage(OffsiteUsage),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -21,6 +21,11 @@ pub fn entries() -> Vec<Entry> {
         Command::User(UserCommand::SignOn { identity: token, name: name(), role: Role::Auditor, token, details }),
         Command::Cloud(CloudCommand::SetLbDomain { domain: "lb.example.org".into() }),
         Command::Network(NetworkCommand::Set { network: NetworkId(1), mtu: Some(1390), pool: None, router: None }),
+        Command::Offsite(OffsiteCommand::Practise),
+        Command::Offsite(OffsiteCommand::Note {
+            url: name(),
+            news: OffsiteNews::Usage(OffsiteUsage { at: Timestamp(1), bytes: 2, versions: 3 }),
+        }),
         Command::Volume(VolumeCommand::Rename { volume: VolumeId(1), name: name() }),
         Command::Upkeep(UpkeepCommand::NoteCeph {
             pool: StoragePoolId(1),

@@ -33,6 +33,7 @@ pub fn name(command: &Command) -> &'static str {
         Command::Offsite(OffsiteCommand::Fetch { .. }) => "offsite.fetch",
         Command::Offsite(OffsiteCommand::Restore { .. }) => "offsite.restore",
         Command::Offsite(OffsiteCommand::Note { .. }) => "offsite.note",
+        Command::Offsite(OffsiteCommand::Practise) => "offsite.practise",
         Command::Upkeep(UpkeepCommand::GoDown { .. }) => "upkeep.go-down",
         Command::Upkeep(UpkeepCommand::StayUp { .. }) => "upkeep.stay-up",
         Command::Upkeep(UpkeepCommand::StartRun { .. }) => "upkeep.start-run",

@@ -45,7 +45,10 @@ pub(super) fn transfer(host: Arc<Host>, order: Order) -> ReceiverStream<Result<C
 }
 
 async fn work(host: &Host, Order { access, file, key, work }: &Order, moved: &AtomicU64) -> Result<File> {
-    let store = Store { s3: access.bucket()?.patient(), cloud: host.cluster.clone() };
+    let store = Store::of(access.bucket()?.patient(), &host.cluster);
+    if matches!(work, Work::Probe) {
+        return store.probe().await.map(|()| file.clone());
+    }
     let digest: Digest = file.blake3.parse().ok().context("the order has no digest")?;
     match *work {
         Work::Upload { lock, bytes_per_second } => {
@@ -60,6 +63,7 @@ async fn work(host: &Host, Order { access, file, key, work }: &Order, moved: &At
             }
             return uploaded;
         }
+        Work::Probe => {}
         Work::Verify => store.verify(file, key, |_| {}).await?,
         Work::Download => {
             let Begun::Writing(mut incoming) = images::resume(&host.images, digest, file.bytes).await? else {

@@ -80,6 +80,10 @@ impl Note {
 impl Bucket {
     /// Reads the notes, without a request to the server.
     pub(crate) fn open(s3: S3, cluster: &str, node: NodeId, data: &Path) -> Result<Arc<Self>> {
+        ensure!(
+            model::offsite::site_of_practice(cluster).is_none(),
+            "a practice restore writes to no bucket: run this host without --image-bucket"
+        );
         let (dir, mut notes) = (data.join("bucket"), BTreeMap::new());
         fs::create_dir_all(&dir)?;
         for entry in fs::read_dir(&dir)? {

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http_body_util::BodyExt;
 use hyper::{
-    StatusCode,
+    HeaderMap, Method, StatusCode,
     header::{CONTENT_LENGTH, CONTENT_RANGE, ETAG, HeaderValue},
 };
 use object_store::{
@@ -30,7 +30,7 @@ use object_store::{
 use reqwest::{Body, Client, NoProxy, Proxy, Url, redirect::Policy};
 use tokio::{sync::mpsc, task::spawn_blocking};
 
-use super::{OBJECT_BYTES, authorities};
+use super::{OBJECT_BYTES, authorities, failure::Failure};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Gives up a server that moves less than 16 KiB a second for this long. At that rate the client's buffer takes 25 s to empty.
@@ -54,15 +54,6 @@ pub(super) struct Transport {
     more_authorities: Option<String>,
     /// Made anew after a failure to connect, so that a new authority needs no restart.
     client: Arc<Mutex<Option<Client>>>,
-}
-
-/// A request that failed.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("{text}")]
-pub(super) struct Failure {
-    text: String,
-    /// S3's word for it, such as `NoSuchKey`; empty if the server gave none.
-    pub code: String,
 }
 
 impl Transport {
@@ -95,8 +86,19 @@ impl Transport {
         Ok(lock(&self.client).insert(client).clone())
     }
 
-    /// Returns the status, the headers and the body.
-    async fn exchange(&self, request: HttpRequest) -> Result<(StatusCode, hyper::HeaderMap, Vec<u8>)> {
+    /// Returns the status, the headers and the body of a request that has succeeded.
+    pub async fn send(&self, request: HttpRequest) -> Result<(StatusCode, HeaderMap, Bytes), Failure> {
+        let (what, is_read) = (format!("{} {}", request.method(), request.uri()), request.method() == Method::GET);
+        let (status, headers, body) = self.exchange(request).await.map_err(|it| Failure::unanswered(&what, &it))?;
+        // A server that has sent 200 before it fails can say so only in the body.
+        let has_failed = !status.is_success() || (!is_read && String::from_utf8_lossy(&body).contains("<Error>"));
+        match has_failed {
+            true => Err(Failure::refused(&what, status, &headers, &String::from_utf8_lossy(&body))),
+            false => Ok((status, headers, body.into())),
+        }
+    }
+
+    async fn exchange(&self, request: HttpRequest) -> Result<(StatusCode, HeaderMap, Vec<u8>)> {
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
         let mut request = self.client().await?.request(head.method, head.uri.to_string()).headers(head.headers);
@@ -143,24 +145,13 @@ impl Transport {
 #[async_trait]
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let what = format!("{} {}", request.method(), request.uri());
-        let failed = |again: bool, why: String, code: &str| {
+        let (status, mut headers, body) = self.send(request).await.map_err(|failure| {
             // The library repeats the first kind with any method, and the second never.
-            let kind = if again { HttpErrorKind::Request } else { HttpErrorKind::Unknown };
-            HttpError::new(kind, Failure { text: format!("{what}: {why}"), code: code.into() })
-        };
-        let (status, mut headers, body) =
-            self.exchange(request).await.map_err(|error| failed(true, format!("{error:#}"), ""))?;
-        if !status.is_success() {
-            let xml = String::from_utf8_lossy(&body);
-            let code = xml.split("<Code>").nth(1).and_then(|rest| rest.split('<').next()).unwrap_or_default();
-            // Amazon's `RequestTimeout` has the status 400.
-            let again = status.is_server_error() || matches!(status.as_u16(), 408 | 429) || code == "RequestTimeout";
-            return Err(failed(again, format!("{} {code:.80}", status.as_u16()), code));
-        }
+            HttpError::new(if failure.is_transient { HttpErrorKind::Request } else { HttpErrorKind::Unknown }, failure)
+        })?;
         // The library demands these two headers, which not every server or proxy sends. Nothing here uses the tag.
         let length = body.len();
-        let mut response = HttpResponse::new(Bytes::from(body).into());
+        let mut response = HttpResponse::new(body.into());
         response.headers_mut().extend([(CONTENT_LENGTH, length.into()), (ETAG, HeaderValue::from_static("\"\""))]);
         if let Some(version) = headers.remove(VERSION) {
             response.headers_mut().insert(VERSION, version);
@@ -186,6 +177,6 @@ impl std::fmt::Debug for Transport {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }

@@ -113,7 +113,7 @@ impl Shim {
     }
 
     /// Returns what the controller needs in its environment.
-    pub(super) fn environment(&self) -> [(&str, &OsStr); 4] {
+    pub fn environment(&self) -> [(&str, &OsStr); 4] {
         [
             ("LD_PRELOAD", self.preloaded.as_os_str()),
             ("TREFOIL_SHIM", self.page.as_os_str()),

@@ -30,6 +30,11 @@ pub fn lines() -> Vec<Line> {
             || site_loss(|_| {}).map(seen).boxed_local(),
         ),
         line(
+            "a practice beside the living site, further work, and a real loss, with MinIO behind TLS",
+            "the practice sends the site no packet and writes nothing; the restore has the later work",
+            || async { seen(practice()) }.boxed_local(),
+        ),
+        line(
             "one cloud through an upgrade, a power cut, an update and the loss of its site",
             "a guest's numbered records and the bill are right after each step",
             || life().map(seen).boxed_local(),
@@ -61,6 +66,11 @@ async fn life() -> Result<Seen> {
         Some(why) => Ok(Seen::Skipped(why)),
         None => story("life.sh", &Vault::start()?, tempfile::tempdir()?.path(), |step| eprintln!("{step}")),
     }
+}
+
+fn practice() -> Result<Seen> {
+    let (mut script, safe) = (super::story::script("offsite/practice.sh")?, tempfile::tempdir()?);
+    super::story::run(script.current_dir(&safe), |step| eprintln!("{step}"))
 }
 
 /// `tell` gets each step of the story.

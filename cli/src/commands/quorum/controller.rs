@@ -188,13 +188,19 @@ pub async fn run(command: ControllerCommand, at: Option<api::At>, format: Format
             overrides,
         } => {
             let root = Root::given(recovery_key, new_recovery_key)?.or(trial.then_some(Root::New));
-            let purpose = if trial { Purpose::Trial } else { Purpose::Real(overrides.into()) };
+            let purpose = match (trial, site.practice) {
+                (true, _) => Purpose::Trial,
+                (_, true) => Purpose::Practice,
+                _ => Purpose::Real(overrides.into()),
+            };
             // Reads before changing the user: the controller's user can rarely read these files.
             let source = match (from_backup, site.from_offsite, root.and_then(Root::key)) {
                 (Some(file), _, key) => {
                     Source::Backup(File::open(&file).with_context(|| format!("cannot read {}", file.display()))?, key)
                 }
-                (_, Some(url), Some(key)) => Source::Site(Box::new(site.bucket.find(&url, &key, at).await?), key),
+                (_, Some(url), Some(key)) => {
+                    Source::Site(Box::new(site.bucket.find(&url, &key, at, site.history).await?), key)
+                }
                 _ => Source::Nothing,
             };
             init(location, operator, source, purpose, format).await
@@ -270,16 +276,24 @@ enum Source {
 }
 
 #[derive(Debug, Args)]
-#[command(group = clap::ArgGroup::new("of_site").multiple(true).args(["keys", "region", "old_site_is_off"]).requires("from_offsite"))]
+#[command(group = clap::ArgGroup::new("of_site").multiple(true).args(["keys", "region", "history", "old_site_is_off", "practice"]).requires("from_offsite"))]
+#[command(group = clap::ArgGroup::new("site_mode").args(["old_site_is_off", "practice"]))]
 pub struct SiteArgs {
     /// Restore a lost site's cloud from this off-site store, and give up all its hosts; --at chooses an earlier point
-    #[arg(long, value_name = "URL", group = "source", requires_all = ["keys", "recovery_key", "old_site_is_off"])]
+    #[arg(long, value_name = "URL", group = "source", requires_all = ["keys", "recovery_key", "site_mode"])]
     pub from_offsite: Option<String>,
     #[command(flatten)]
     pub bucket: crate::commands::storage::offsite::bucket::BucketArgs,
     /// Confirm that the old site's hosts are off and stay so; otherwise machines run twice
     #[arg(long)]
     old_site_is_off: bool,
+    /// Practise the restore beside the living site: VMs run from their backups in isolated networks, and nothing is written to the
+    /// bucket or the site's Ceph, or sent to a receiver
+    #[arg(long)]
+    pub practice: bool,
+    /// The history to restore, if the bucket has more than one; the refusal lists them
+    #[arg(long, value_name = "NUMBER")]
+    pub history: Option<u64>,
 }
 
 async fn init(
@@ -322,13 +336,15 @@ async fn init(
         "recovery_key": made.recovery_key,
         "point_at_millis": point,
         "trial": matches!(purpose, Purpose::Trial),
+        "practice": matches!(purpose, Purpose::Practice),
     });
     output::print(format, &told, || {
         let head = format!("cloud {} made; its operator '{operator}' uses --config {file}", made.cluster);
         match &made.recovery_key {
             None if matches!(purpose, Purpose::Trial) => format!("{head}\nit is a trial, and reaches no host"),
             None => point.map_or(head.clone(), |at| {
-                format!("{head}\nit is restored from the point of {}", api::moment::moment_text(at))
+                let kind = if matches!(purpose, Purpose::Practice) { "a practice, " } else { "" };
+                format!("{head}\nit is {kind}restored from the point of {}", api::moment::moment_text(at))
             }),
             Some(key) if replaces => format!("{head}\n{}", new_key(key, file.as_ref())),
             Some(key) => format!("{head}\nrecovery key: {key}\n{KEEP}"),

@@ -111,9 +111,11 @@ impl SetupArgs {
                 ("keys", &site.bucket.keys),
                 ("region", &site.bucket.region),
                 ("at", &until),
+                ("history", &site.history.map(|it| it.to_string())),
             ];
             options.extend(given.iter().filter_map(|(name, value)| Some(format!("--{name}={}", value.as_ref()?))));
-            options.extend(["--old-site-is-off".into(), "--recovery-key=@/dev/stdin".into()]);
+            let mode = if site.practice { "--practice" } else { "--old-site-is-off" };
+            options.extend([mode.into(), "--recovery-key=@/dev/stdin".into()]);
         }
         let key =
             self.recovery_key.as_deref().map(crate::commands::storage::offsite::bucket::recovery_key).transpose()?;

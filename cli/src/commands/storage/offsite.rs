@@ -6,8 +6,8 @@ use api::{
     error::{ApiError, ErrorCode, ErrorKind},
     moment::moment_text,
     proto::{
-        FetchOffsiteRequest, GetOffsiteRequest, MapOffsitePoolRequest, Offsite, OffsiteCover, SetOffsiteRequest,
-        SyncOffsiteRequest, UnsetOffsiteRequest,
+        FetchOffsiteRequest, GetOffsiteRequest, MapOffsitePoolRequest, Offsite, OffsiteCover, QuorumStatusRequest,
+        SetOffsiteRequest, SyncOffsiteRequest, UnsetOffsiteRequest,
     },
     quantity::{duration, duration_text},
 };
@@ -62,7 +62,7 @@ pub enum OffsiteCommand {
     /// Runs the weekly drill now: reads the newest point and its files, and boots backups
     #[command(after_help = "Example:\n  trefoil offsite drill")]
     Drill(Limit),
-    /// Reads a restore point with the recovery key, on any machine, and changes nothing; --at chooses an earlier one
+    /// Reads a restore point with the recovery key, on any computer, and changes nothing; --at chooses an earlier one
     #[command(
         after_help = "Example:\n  trefoil offsite verify https://s3.example.org/vault --keys @netrc --recovery-key @recovery.key"
     )]
@@ -78,6 +78,18 @@ pub enum OffsiteCommand {
         /// Only check that each part of the images and backups is there
         #[arg(long)]
         quick: bool,
+        /// The history to read, if the bucket has more than one; the refusal lists them
+        #[arg(long, value_name = "NUMBER")]
+        history: Option<u64>,
+    },
+    /// Gives up the other histories in the bucket, such as of a restore that was switched off, so that restores take this cloud's
+    #[command(after_help = "Example:\n  trefoil offsite reclaim --keys @netrc --recovery-key @recovery.key")]
+    Reclaim {
+        #[command(flatten)]
+        bucket: BucketArgs,
+        /// The cloud's recovery key, or @FILE; it is not sent to the cloud
+        #[arg(long, value_name = "KEY", requires = "keys")]
+        recovery_key: String,
     },
     /// Brings a machine's backup back from a restore point, for 'backup restore'; --at chooses an earlier point
     #[command(after_help = "Example:\n  trefoil offsite fetch web --tenant acme --at 3d")]
@@ -112,9 +124,9 @@ pub struct Limit {
 pub async fn run(command: OffsiteCommand, global: &Global, format: Format) -> Result<(), ApiError> {
     let context = || Context::new(global, format);
     match command {
-        OffsiteCommand::Verify { url, bucket, recovery_key, quick } => {
+        OffsiteCommand::Verify { url, bucket, recovery_key, quick, history } => {
             let (found, _) = bucket
-                .find(&url, &bucket::recovery_key(&recovery_key).map_err(local)?, global.past())
+                .find(&url, &bucket::recovery_key(&recovery_key).map_err(local)?, global.past(), history)
                 .await
                 .map_err(local)?;
             bucket::verify(found, quick, format).await.map_err(local)
@@ -135,9 +147,13 @@ pub async fn run(command: OffsiteCommand, global: &Global, format: Format) -> Re
                     format!("Its lock holds. What tenants delete stays in it for at least {}.", duration_text(millis))
                 }
             };
-            context
-                .print(&store, || format!("{} works. {lock}\n'trefoil offsite sync' follows the uploads.", store.url))
+            store.warnings.iter().for_each(|it| eprintln!("warning: {}", printable(it)));
+            let verdict = if store.warnings.is_empty() { "works" } else { "is set, with these warnings" };
+            context.print(&store, || {
+                format!("{} {verdict}. {lock}\n'trefoil offsite sync' follows the uploads.", store.url)
+            })
         }
+        OffsiteCommand::Reclaim { bucket, recovery_key } => reclaim(&context()?, bucket, &recovery_key).await,
         OffsiteCommand::Show { all, wait, limit } => {
             let context = context()?;
             let store = match wait {
@@ -148,16 +164,7 @@ pub async fn run(command: OffsiteCommand, global: &Global, format: Format) -> Re
         }
         OffsiteCommand::Sync(limit) => {
             let context = context()?;
-            let store = loop {
-                step!(context, sync_offsite, SyncOffsiteRequest { drill: false })?;
-                let first = read!(context, get_offsite, GetOffsiteRequest {})?.point_at_millis;
-                // A point may have come between the uploads.
-                let store =
-                    follow(&context, &limit, |it| it.synced || (it.uploads == 0 && it.point_at_millis > first)).await?;
-                if store.synced {
-                    break store;
-                }
-            };
+            let store = sync(&context, &limit).await?;
             context.print(&store, || page(&store, false))
         }
         OffsiteCommand::Drill(limit) => {
@@ -200,6 +207,42 @@ pub async fn run(command: OffsiteCommand, global: &Global, format: Format) -> Re
                 .print(&json!({ "url": "" }), || "the cloud has no off-site store now; the bucket is as it was".into())
         }
     }
+}
+
+async fn sync(context: &Context, limit: &Limit) -> Result<Offsite, ApiError> {
+    loop {
+        step!(context, sync_offsite, SyncOffsiteRequest { drill: false })?;
+        let first = read!(context, get_offsite, GetOffsiteRequest {})?.point_at_millis;
+        // A point may have come between the uploads.
+        let store = follow(context, limit, |it| it.synced || (it.uploads == 0 && it.point_at_millis > first)).await?;
+        if store.synced {
+            return Ok(store);
+        }
+    }
+}
+
+async fn reclaim(context: &Context, mut bucket: BucketArgs, key: &str) -> Result<(), ApiError> {
+    let store = read!(context, get_offsite, GetOffsiteRequest {})?;
+    if store.url.is_empty() {
+        return Err(ErrorCode::Precondition.error("the cloud has no off-site store"));
+    }
+    if store.practice {
+        return Err(ErrorCode::Precondition.error("this cloud is a practice restore: it only reads its restore point"));
+    }
+    let quorum = read!(context, quorum_status, QuorumStatusRequest {})?;
+    bucket.region.get_or_insert(store.region);
+    let reclaim = bucket.reclaim(&store.url, key, (&quorum.cluster, quorum.epoch)).await.map_err(local)?;
+    // The leader reads the record before a point that is asked for. Uploads may take days, so this does not wait for that.
+    step!(context, sync_offsite, SyncOffsiteRequest { drill: false })?;
+    let given_up: Vec<u64> = reclaim.given_up.keys().copied().collect();
+    context.print(&json!({ "history": reclaim.epoch, "given_up": given_up }), || match &given_up[..] {
+        [] => "The bucket has no other history.".into(),
+        _ => format!(
+            "Restores now take history {}. Given up: {}; those points are deleted as they expire.",
+            reclaim.epoch,
+            given_up.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
+        ),
+    })
 }
 
 /// Waits, and tells of progress and problems on the error stream.

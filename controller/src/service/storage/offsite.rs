@@ -8,12 +8,13 @@ use api::{
     moment::moment_text,
     proto,
 };
+use futures::future::{join_all, try_join_all};
 use model::{
-    Command, Image, OffsiteCommand, OffsiteConfig, OffsiteStage, Reply, Resource, Stage, State, Status, Timestamp,
-    Wanted,
+    Command, Image, NodeId, NodeState, OffsiteCommand, OffsiteConfig, OffsiteStage, Reply, Resource, Stage, State,
+    Status, Timestamp, Wanted, level,
     offsite::{Cover, Sources, taken_at},
 };
-use offsite::{Access, Store};
+use offsite::{Access, Damage, File, Lineage, Store};
 use tokio::time::timeout;
 
 use crate::{
@@ -23,6 +24,9 @@ use crate::{
 
 /// Less than a client waits for one controller.
 const PATIENCE: Duration = Duration::from_secs(25);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Limits the hosts and the files that `set` tries.
+const MAX_CHECKED: usize = 64;
 const MOST_COVERS: usize = 10_000;
 const MOST_KEY_BYTES: usize = 16 << 10;
 const BYTES_IN_MBIT: u64 = 125_000;
@@ -38,6 +42,7 @@ impl Service {
         call: Call<proto::SetOffsiteRequest>,
     ) -> Result<proto::Offsite, ApiError> {
         self.core.must_be_real()?;
+        self.must_not_be_practice()?;
         let present = |state: &State| state.offsite().map(|it| it.config.clone()).unwrap_or_default();
         let (body, ((old, cloud), _)) =
             (&call.body, self.core.read(false.into(), |state| (present(state), state.cluster().id.clone())).await?);
@@ -53,27 +58,84 @@ impl Service {
             1..=MOST_KEY_BYTES => body.keys.clone(),
             _ => return Err(ApiError::invalid("keys must have at most 16 KiB").about("keys")),
         };
-        let access = Access {
+        let mut access = Access {
             url: first(&[&body.url, &old.url]),
             region: first(&[&body.region, &old.region, offsite::DEFAULT_REGION]),
             keys,
         };
         let store = Store { s3: access.bucket().map_err(|why| ApiError::invalid(why.to_string()))?, cloud };
-        let config = OffsiteConfig {
+        let mut config = OffsiteConfig {
             url: store.s3.url.clone(),
-            region: access.region,
+            region: access.region.clone(),
             sealed: self.core.seal(access.keys.as_bytes()).await?,
             lock_millis: body.lock_millis.unwrap_or(old.lock_millis),
             bytes_per_second: body.rate_mbit.map_or(old.bytes_per_second, |mbit| u64::from(mbit) * BYTES_IN_MBIT),
         };
         config.check()?;
-        in_time(store.prove(self.core.replica.now().0, config.lock_millis > 0)).await?;
+        let tried = async {
+            store.prove(raft::wall_millis(), config.lock_millis > 0).await?;
+            (access.region, config.region) = (store.s3.region(), store.s3.region());
+            if !old.url.is_empty() && old.url != config.url {
+                self.must_have_awaited_files(&store).await?;
+            }
+            Ok(self.warnings(&store, &access).await)
+        };
+        let warnings = in_time(tried).await?;
         let make = |state: &State, _: &Caller, _: &_| match present(state) == old {
             true => Ok(Command::Offsite(OffsiteCommand::Set { config: config.clone() })),
             false => Err(ErrorCode::Precondition.error("the store was changed meanwhile; look at it, and try again")),
         };
         self.change(&call, make).await?;
-        self.offsite_show(call).await
+        Ok(proto::Offsite { warnings, ..self.offsite_show(call).await? })
+    }
+
+    fn must_not_be_practice(&self) -> Result<(), ApiError> {
+        let refusal =
+            || ErrorCode::Precondition.error("this cloud is a practice restore: it only reads its restore point");
+        if self.core.replica.read(State::is_practice) { Err(refusal()) } else { Ok(()) }
+    }
+
+    /// Refuses another bucket that lacks the files which no host has yet. Their readers would all fail.
+    async fn must_have_awaited_files(&self, store: &Store) -> anyhow::Result<()> {
+        let now = self.core.replica.now();
+        let awaited = |state: &State| {
+            let file = |(image, _): (&Image, bool)| {
+                let row = state.offsite_files().get(&image.digest)?;
+                Some((image.name.clone(), File::of(image.digest, image.size_bytes, row)))
+            };
+            state.offsite_downloads(now).into_iter().filter_map(file).take(MAX_CHECKED).collect::<Vec<_>>()
+        };
+        let (files, keys) = (self.core.replica.read(awaited), self.core.all_cloud_keys().await?);
+        let checks = files.into_iter().map(|(name, file)| {
+            let key = file.open_key(&keys);
+            async move {
+                let Err(error) = store.check(&file, &key?).await else { return Ok(()) };
+                anyhow::bail!(
+                    "only the present bucket has {name}: in the new one, {}. Wait for the downloads, or copy the bucket first",
+                    error.downcast::<Damage>()?
+                )
+            }
+        });
+        try_join_all(checks.collect::<Vec<_>>()).await.map(drop)
+    }
+
+    /// Finds lifecycle rules, and hosts that cannot use the bucket. Neither must keep an operator from replacing a key.
+    async fn warnings(&self, store: &Store, access: &Access) -> Vec<String> {
+        let hosts = self.core.replica.read(|state| {
+            let up = state.nodes().values().filter(|it| it.state == NodeState::Up && it.level >= level::RESTORES);
+            up.map(|it| (it.id, it.name.clone())).take(MAX_CHECKED).collect::<Vec<_>>()
+        });
+        let probe = |(node, name): (NodeId, String)| async move {
+            let outcome = timeout(PROBE_TIMEOUT, self.core.probe_bucket_from(node, access)).await;
+            let error = outcome.ok().context("it has got no answer in time").flatten().err()?;
+            Some(format!("Host {name} cannot use the bucket: {error:#}."))
+        };
+        let probes = join_all(hosts.into_iter().map(probe).collect::<Vec<_>>());
+        let (hosts, rules) = tokio::join!(probes, timeout(PROBE_TIMEOUT, store.s3.harmful_lifecycle_rules()));
+        let rules = rules.unwrap_or_default().into_iter().map(|id| {
+            format!("The bucket's lifecycle rule '{id}' archives or deletes objects that restores need. Remove it.")
+        });
+        rules.chain(hosts.into_iter().flatten()).collect()
     }
 
     pub(in crate::service) async fn offsite_fetch(
@@ -82,8 +144,10 @@ impl Service {
     ) -> Result<proto::FetchOffsiteReply, ApiError> {
         let body = &call.body;
         self.core.linearize().await?;
+        self.must_not_be_practice()?;
         let opened = self.core.open_offsite().await.map_err(refusal)?;
-        let found = in_time(opened.reader.find(&opened.store.s3, Some(body.point_millis).filter(|at| *at > 0))).await?;
+        let (until, lineage) = (Some(body.point_millis).filter(|at| *at > 0), self.core.replica.read(Lineage::of));
+        let found = in_time(opened.reader.find_own(&opened.store.s3, until, &lineage)).await?;
         let (then, made_at) = (&found.backup.state, moment_text(found.point.made_at));
         let tenant = resolve::tenant(then, &call.caller, &body.tenant)?;
         let machine =
@@ -153,13 +217,11 @@ fn view(state: &State, now: Timestamp) -> proto::Offsite {
     let is_pending =
         |image: &Image| state.offsite_stage(image) == Some(&OffsiteStage::Stored) && !state.is_in_point(image);
     let unmapped = state.unmapped_pools().map(|pool| {
-        format!(
-            "No host reaches storage pool {0}. If its Ceph is lost, run 'trefoil offsite map-pool {0} POOL'.",
-            pool.name
-        )
+        let why = if state.is_practice() { "A practice never opens it, so" } else { "If its Ceph is lost," };
+        format!("No host reaches storage pool {0}. {why} run 'trefoil offsite map-pool {0} POOL'.", pool.name)
     });
     let damaged = state.images().values().filter_map(|image| match state.offsite_stage(image)? {
-        OffsiteStage::Damaged(why) => Some(format!("The copy of {} is damaged: {why}.", image.name)),
+        OffsiteStage::Damaged(why) => Some(format!("The copy of {} cannot be read: {why}.", image.name)),
         _ => None,
     });
     let alerts = model::offsite::alerts(state).into_iter().map(|alert| format!("{} {}", alert.what, alert.remedy));
@@ -167,6 +229,7 @@ fn view(state: &State, now: Timestamp) -> proto::Offsite {
     covers.sort_by_key(|it| Reverse((it.source == "nothing", it.loss_millis)));
     let (drill, not_covered) =
         (store.drill.clone().unwrap_or_default(), covers.iter().filter(|it| it.source == "nothing").count() as u64);
+    let usage = store.usage.unwrap_or_default();
     proto::Offsite {
         url: store.config.url.clone(),
         region: store.config.region.clone(),
@@ -198,6 +261,40 @@ fn view(state: &State, now: Timestamp) -> proto::Offsite {
         loss_millis: covers.iter().map(|it| it.loss_millis).max().unwrap_or(0),
         returning,
         covers: covers.into_iter().take(MOST_COVERS).collect(),
+        bucket_bytes: usage.bytes,
+        bucket_versions: usage.versions,
+        bucket_measured_at_millis: usage.at.0,
+        lock_pending: store.config.lock_millis > 0 && !is_locked(state, store),
+        practice: state.is_practice(),
+        warnings: Vec::new(),
+    }
+}
+
+/// Returns whether this quorum has written the newest point, and each of its files has a lock that lasts as long as promised.
+fn is_locked(state: &State, store: &model::Offsite) -> bool {
+    let first_index = state.quorum().epoch.saturating_mul(model::INDICES_PER_SECOND);
+    store.point.filter(|point| point.index >= first_index).is_some_and(|point| {
+        let until =
+            Timestamp(point.at.0.min(raft::wall_millis()) + store.config.lock_millis - model::health::SAME_MILLIS);
+        let mut files = state.offsite_files().values();
+        files.all(|it| it.stage != OffsiteStage::Stored || it.since > point.index || it.locked_until >= until)
+    })
+}
+
+/// Returns what a restore has given a machine or volume; `None` if it has left it as it was.
+fn restored_cover(state: &State, id: Resource) -> Option<Cover> {
+    match (id, state.restored().get(&id).copied()) {
+        // `vm recover` has given it another source since.
+        (Resource::Vm(vm), Some(Cover::Nothing)) => {
+            let recovered = state.vms().get(&vm).filter(|it| it.status() != Status::Failed);
+            let backup = recovered.and_then(|it| state.images().get(&it.base())).filter(|it| it.backup.is_some());
+            Some(backup.map_or(Cover::Nothing, |it| Cover::Backup(taken_at(it))))
+        }
+        // It was lost before this restore.
+        (Resource::Volume(volume), None) => {
+            state.volumes().get(&volume).filter(|it| it.stage == Stage::Failed).map(|_| Cover::Nothing)
+        }
+        (_, cover) => cover,
     }
 }
 
@@ -209,7 +306,7 @@ fn covers(state: &State, restored_from: Option<Timestamp>, now: Timestamp) -> (V
     let mut add = |id: Resource, (tenant, created_at), cover, is_returning: bool, row: proto::OffsiteCover| {
         let cover = match restored_from {
             Some(_) if created_at > point_at => return,
-            Some(_) => state.restored().get(&id).copied().or(Some(cover).filter(|it| *it == Cover::Anew)),
+            Some(_) => restored_cover(state, id).or(Some(cover).filter(|it| *it == Cover::Anew)),
             None => Some(if created_at > point_at { Cover::Nothing } else { cover }),
         };
         let (source, data_from_millis, loss_millis) = match cover {

@@ -50,12 +50,17 @@ impl Keeper<'_> {
     }
 
     async fn drill(&self) -> Result<(bool, String)> {
-        let (opened, noted) = (self.core.open_offsite().await?, self.row().point.unwrap_or_default().at.0);
-        let Found { store, point, backup, catalogue, skipped, .. } = opened.reader.find(&opened.store.s3, None).await?;
+        let (mut opened, noted) = (self.core.open_offsite().await?, self.row().point.unwrap_or_default().at.0);
+        opened.store = opened.store.patient();
+        let lineage = self.read(offsite::Lineage::of);
+        let Found { store, point, backup, catalogue, skipped, .. } =
+            opened.reader.find_own(&opened.store.s3, None, &lineage).await?;
         let mut found = Findings { failures: skipped, ..Findings::default() };
         if point.made_at < noted {
             found.failures.push(format!("the point of {} cannot be found", moment_text(noted)));
         }
+        let unlocked = self.verify_locks(&opened).await?;
+        found.failures.extend((unlocked > 0).then(|| format!("the lock is missing on {unlocked} of its files")));
         // Only the point's own keys count, as after a fire.
         let (opened, state, mut folders) = (Opened { keys: point.keys, ..opened }, backup.state, BTreeSet::new());
         let (mut whole_bytes, mut damaged) = (0, BTreeSet::new());

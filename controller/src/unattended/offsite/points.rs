@@ -1,13 +1,14 @@
-//! Writes restore points, keeps their files locked, and deletes what none needs.
+//! Writes restore points, and deletes what none needs.
 
 use std::collections::BTreeMap;
 
 use anyhow::Result;
 use api::quorum_backup;
 use model::{
-    FileNews, ImageId, OffsiteFile, OffsiteNews, OffsitePoint, OffsiteProblem, OffsiteStage, State, Timestamp, setting,
+    FileNews, ImageId, OffsiteFile, OffsiteNews, OffsitePoint, OffsiteProblem, OffsiteStage, OffsiteUsage, State,
+    Timestamp, setting,
 };
-use offsite::{Catalogue, Damage, File, Point};
+use offsite::{Catalogue, Damage, File, Lineage, Point, Usage};
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::{Keeper, TICK, file_of};
@@ -38,9 +39,13 @@ impl Keeper<'_> {
                         self.note_file(&file, FileNews::Doubted).await;
                     }
                 }
+                if !is_checked {
+                    self.verify_locks(&opened).await?;
+                }
                 // Whoever has asked for this point relies on it. Sweeps check the bucket between the others.
                 let store = self.row();
                 if store.point.is_none_or(|last| last.index < store.point_asked) {
+                    self.look_for_other_history(&opened).await?;
                     self.find_missing(&opened).await?;
                 }
                 self.write_point(&opened).await
@@ -55,18 +60,7 @@ impl Keeper<'_> {
     async fn write_point(&self, opened: &Opened) -> Result<()> {
         let lock = opened.config.lock_millis;
         let (header, state, archive) = self.core.copy_state().await?;
-        let (until, extended) = (header.made_at.plus_millis(lock), opened.config.locked_until(header.made_at));
-        let mut is_whole = true;
-        for file in stored(&state, |row| lock > 0 && row.locked_until < until) {
-            match opened.store.extend_lock(&file, &file.open_key(&opened.keys)?, extended.0).await {
-                Ok(()) => self.note_file(&file, FileNews::Locked(extended)).await,
-                Err(error) => {
-                    self.note_file(&file, error.downcast::<Damage>().map(|_| FileNews::Doubted)?).await;
-                    is_whole = false;
-                }
-            }
-        }
-        if !is_whole {
+        if !self.extend_locks(opened, &state, opened.lock_clock().await?).await? {
             // The next round has a state that does not count on those files.
             return Ok(());
         }
@@ -77,6 +71,7 @@ impl Keeper<'_> {
             made_at: header.made_at.0,
             as_of: state.now().0,
             keys: opened.keys.clone(),
+            ancestors: Lineage::of(&state).ancestors,
             ..Point::default()
         };
         let encode = move || {
@@ -84,7 +79,7 @@ impl Keeper<'_> {
             anyhow::Ok((quorum, serde_json::to_vec(&Catalogue::of(&state))?))
         };
         let files = spawn_blocking(encode).await??;
-        let how = (if lock == 0 { 0 } else { self.now().0 + lock }, opened.config.bytes_per_second);
+        let how = (if lock == 0 { 0 } else { opened.lock_clock().await?.0 + lock }, opened.config.bytes_per_second);
         opened.store.write_point(point, files, &self.core.authorities.now(), how).await?;
         self.note(OffsiteNews::Point(noted)).await
     }
@@ -92,9 +87,16 @@ impl Keeper<'_> {
     /// Has the files that lack objects uploaded again. Returns all folders.
     async fn find_missing(&self, opened: &Opened) -> Result<BTreeMap<String, u64>> {
         let files = self.read(|state| stored(state, |_| true));
-        let folders = opened.store.folders().await?;
+        let (at, Usage { folders, bytes, versions }) = (self.now(), opened.store.usage().await?);
+        if self.read(|state| state.knows(model::level::RESTORES)) {
+            self.note(OffsiteNews::Usage(OffsiteUsage { at, bytes, versions })).await?;
+        }
         for file in files {
             if folders.get(&file.folder).is_none_or(|objects| *objects <= file.parts()) {
+                // One short list must not cause an upload of everything.
+                let Ok(key) = file.open_key(&opened.keys) else { continue };
+                let Err(error) = opened.store.check(&file, &key).await else { continue };
+                error.downcast::<Damage>()?;
                 tracing::warn!(
                     folder = file.folder,
                     "a file in the off-site store lacks objects, and is uploaded again"
@@ -103,6 +105,13 @@ impl Keeper<'_> {
             }
         }
         Ok(folders)
+    }
+
+    /// Returns whether the bucket has a second history of this cloud, and records that as a problem.
+    async fn look_for_other_history(&self, opened: &Opened) -> Result<bool> {
+        let other = opened.store.claim(&self.core.authorities.now(), &self.read(Lineage::of)).await?;
+        self.set_problem(OffsiteProblem::Superseded, other.clone().unwrap_or_default()).await;
+        Ok(other.is_some())
     }
 
     pub(super) async fn sweep_often(&self) {
@@ -116,16 +125,12 @@ impl Keeper<'_> {
     }
 
     async fn sweep(&self) -> Result<()> {
-        let opened = self.core.open_offsite().await?;
-        let successor = opened.store.claim(&self.core.authorities.now()).await?;
-        self.set_problem(
-            OffsiteProblem::Superseded,
-            successor.as_ref().map(|it| format!("it has {it}")).unwrap_or_default(),
-        )
-        .await;
+        let mut opened = self.core.open_offsite().await?;
+        opened.store = opened.store.patient();
+        let is_shared = self.look_for_other_history(&opened).await?;
         let mut unknown = self.find_missing(&opened).await?;
         self.core.linearize().await?;
-        if successor.is_some() || self.row().is_unsettled {
+        if is_shared || self.row().is_unsettled {
             return Ok(());
         }
         self.read(|state| state.offsite_files().values().for_each(|file| _ = unknown.remove(&file.folder)));
@@ -134,7 +139,7 @@ impl Keeper<'_> {
     }
 }
 
-fn stored(state: &State, which: impl Fn(&OffsiteFile) -> bool) -> Vec<File> {
+pub(super) fn stored(state: &State, which: impl Fn(&OffsiteFile) -> bool) -> Vec<File> {
     let rows = state.offsite_files().iter().filter(|(_, row)| row.stage == OffsiteStage::Stored && which(row));
     rows.filter_map(|(digest, _)| file_of(state, *digest)).collect()
 }

@@ -3,16 +3,17 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context, Result, bail};
-use api::{error::ApiError, proto::Chunk};
+use api::error::ApiError;
 use futures::{StreamExt, stream::FuturesUnordered};
 use model::{
     Command, Digest, FileNews, ImageCommand, ImageId, NodeId, OffsiteNews, OffsiteProblem, OffsiteStage, State,
+    moment::moment_text,
 };
 use offsite::{Damage, File, Order, Progress, Work};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Keeper, TICK, file_of};
-use crate::core::{offsite::Opened, transfer};
+use crate::core::offsite::Opened;
 
 /// Transfers share the site's link, so more at once would only delay the first. A host does one at a time.
 const UPLOADS: usize = 4;
@@ -116,11 +117,8 @@ impl Keeper<'_> {
             self.note(OffsiteNews::Begun { digest, unique: offsite::unique(), sealed_key }).await?;
         }
         let Some(file) = self.read(|state| file_of(state, digest)) else { return Ok(()) };
-        let upload = Work::Upload {
-            lock: opened.config.locked_until(self.now()).0,
-            bytes_per_second: opened.config.bytes_per_second,
-        };
-        let done = self.transfer(&opened, node, &file, if is_upload { upload } else { Work::Download }).await?;
+        let work = if is_upload { self.upload_work(&opened, digest, &file).await? } else { Work::Download };
+        let done = self.transfer(&opened, node, &file, work).await?;
         if is_upload {
             self.note_file(&file, FileNews::Stored(done.recorded())).await;
             return Ok(());
@@ -132,15 +130,35 @@ impl Keeper<'_> {
         Ok(())
     }
 
+    async fn upload_work(&self, opened: &Opened, digest: Digest, file: &File) -> Result<Work> {
+        let lock = opened.config.locked_until(opened.lock_clock().await?);
+        // The record is by the cloud's time, which may be ahead.
+        if self.read(|state| state.offsite_files().get(&digest).is_some_and(|it| it.locked_until > lock)) {
+            self.note_file(file, FileNews::Locked(lock)).await;
+        }
+        Ok(Work::Upload { lock: lock.0, bytes_per_second: opened.config.bytes_per_second })
+    }
+
+    /// A living site deletes the points that a practice reads. That is no damage.
+    async fn explain_damage(&self, opened: &Opened, why: String) -> Result<String> {
+        let Some(point) = self.row().restored_from.filter(|_| self.read(State::is_practice)) else { return Ok(why) };
+        let times = opened.store.point_times().await?;
+        Ok(match times.last().filter(|_| !times.contains(&point.0)) {
+            Some(newest) => format!(
+                "the site has deleted the restore point of {} meanwhile; practise again with its newest, of {}",
+                moment_text(point.0),
+                moment_text(*newest)
+            ),
+            None => why,
+        })
+    }
+
     /// Has a host do the work, and records the damage that it finds.
     pub(super) async fn transfer(&self, opened: &Opened, node: NodeId, file: &File, work: Work) -> Result<File> {
-        let address = self.read(|state| Some(state.nodes().get(&node)?.address.clone())).context("the host is gone")?;
         let order =
             Order { access: opened.access.clone(), key: file.open_key(&opened.keys)?, file: file.clone(), work };
-        let (mut host, silent) =
-            (transfer::client(self.core, &transfer::Target { node, address })?, "the host does not answer");
-        let asked = timeout(SILENCE, host.transfer_offsite(Chunk { data: serde_json::to_vec(&order)?.into() })).await;
-        let mut answers = asked.ok().context(silent)?.map_err(ApiError::from)?.into_inner();
+        let silent = "the host does not answer";
+        let mut answers = timeout(SILENCE, self.core.order_transfer(node, &order)).await.ok().context(silent)??;
         let (mut told, digest) = ((Instant::now(), 0), file.blake3.parse().unwrap_or_default());
         loop {
             let answer = timeout(SILENCE, answers.message())
@@ -162,6 +180,7 @@ impl Keeper<'_> {
                 Progress::Done(file) => return Ok(file),
                 Progress::Failed(why) => bail!(why),
                 Progress::Damaged(why) => {
+                    let why = self.explain_damage(opened, why).await?;
                     self.note_file(file, FileNews::Damaged(why.clone())).await;
                     bail!(Damage(why));
                 }

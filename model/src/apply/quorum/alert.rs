@@ -78,6 +78,7 @@ impl State {
         new: &Receiver,
         replace: bool,
     ) -> Result<(), Rejection> {
+        self.must_not_be_practice("it notifies nobody")?;
         let most = match key.0 {
             OPERATORS => Receiver::MOST_OF_OPERATORS,
             tenant => self.visible_tenant(m, tenant).map(|_| Receiver::MOST_OF_A_TENANT)?,

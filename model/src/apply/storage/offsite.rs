@@ -32,7 +32,11 @@ impl State {
             return Err(Cause::NotUnderWay
                 .refusal("the cloud has no off-site store; 'trefoil offsite set' gives it one".into()));
         }
+        if matches!(command, C::Set { .. } | C::Unset { .. } | C::Ask { .. } | C::Fetch { .. }) {
+            self.must_not_be_practice("it only reads its restore point")?;
+        }
         match command {
+            C::Practise => self.begin_practice()?,
             C::Set { config } => self.set_offsite(m, config),
             C::Unset { force } => {
                 if let Some(image) = self.images.values().find(|it| !force && self.is_only_offsite(it.id)) {
@@ -70,6 +74,8 @@ impl State {
                 set_at: m.now,
                 is_unsettled: store.is_unsettled,
                 restored_from: store.restored_from,
+                ancestors: store.ancestors,
+                failed_readers: self.offsite().map(|it| it.failed_readers.clone()).unwrap_or_default(),
                 ..Offsite::default()
             };
         }
@@ -90,11 +96,16 @@ impl State {
                 ),
             }
         }
+        self.retry_failed_readers(m);
     }
 
     /// The lost quorum may have written points that need what this state does not know.
     pub(in crate::apply) fn unsettle_offsite(&mut self, m: EntryContext) {
         self.offsite_stores.update(&0, |it| (it.is_unsettled, it.point_asked) = (true, m.index));
+        if self.knows(crate::level::RESTORES) {
+            let former = self.quorum().epoch;
+            self.offsite_stores.update(&0, |it| _ = it.ancestors.insert(former, m.now));
+        }
         self.doubt_files(m, |stage| *stage == OffsiteStage::Uploading);
     }
 
@@ -116,7 +127,8 @@ impl State {
                     OffsiteFile { folder, sealed_key, locked_until, since: m.index, ..OffsiteFile::default() },
                 );
             }
-            OffsiteNews::File { digest, folder, news } => self.note_file(m, *digest, folder, news)?,
+            OffsiteNews::File { digest, folder, news } => return self.note_file(m, *digest, folder, news),
+            OffsiteNews::Usage(usage) => store.usage = Some(*usage),
             OffsiteNews::Point(point)
                 if point.at < store.set_at || store.point.is_some_and(|last| last.index > point.index) => {}
             OffsiteNews::Point(point) => {

@@ -38,6 +38,9 @@ impl State {
     fn create_pool(&mut self, row: StoragePool) -> Applied {
         check::pool(&row.name, &row.fsid, &row.ceph_pool)?;
         check_numbers(&row)?;
+        if self.is_site_ceph(&row.fsid) {
+            self.must_not_be_practice("it never opens the site's Ceph")?;
+        }
         let is_same = |other: &StoragePool| {
             other.name == row.name || (&other.fsid, &other.ceph_pool) == (&row.fsid, &row.ceph_pool)
         };

@@ -1,8 +1,9 @@
 //! Gives up the hosts and the Ceph pools of a lost site, and has each disk made anew from the off-site store (ADR 0124).
 
 use crate::{
-    AutoRecovery, Cause, Digest, ImageId, Loss, Meter, Node, NodeId, NodeState, Reason, ReasonCode, Recovery,
-    Rejection, Resource, Stage, State, StoragePoolId, Timestamp, Vm, VmId, Volume, VolumeId, VolumeSource, Wanted,
+    AutoRecovery, Cause, Digest, Image, ImageId, Loss, Meter, Node, NodeId, NodeState, OffsiteStage, Phase, Reason,
+    ReasonCode, Recovery, Rejection, Resource, Stage, State, StoragePoolId, Timestamp, Vm, VmId, Volume, VolumeId,
+    VolumeSource, Wanted,
     apply::{EntryContext, check},
     offsite::{Cover, Sources},
 };
@@ -48,6 +49,9 @@ impl State {
         }
         self.offsite_stores
             .update(&0, |it| (it.is_unsettled, it.restored_from, it.drill_asked) = (true, Some(point), false));
+        // The hosts went too, so nothing after the point goes on in this cloud.
+        self.offsite_stores
+            .update(&0, |it| it.ancestors.values_mut().next_back().into_iter().for_each(|at| *at = point));
         Ok(())
     }
 
@@ -199,20 +203,70 @@ impl State {
         let only_there = self.images_with(digest).filter(|image| image.keepers().next().is_none());
         let images: Vec<ImageId> = only_there.flat_map(|image| self.with_increments(image.id)).collect();
         let reason = format!("its copy in the off-site store is damaged: {why}");
+        let reason = if self.is_practice() { format!("its backup cannot be read: {why}") } else { reason };
         let waits = |vm: &&Vm| vm.placement.is_none() && vm.phase.is_none() && images.contains(&vm.base());
         for vm in self.vms.values().filter(waits).cloned().collect::<Vec<_>>() {
-            self.restored.update(&Resource::Vm(vm.id), |cover| *cover = Cover::Nothing);
+            self.note_failed_reader(Resource::Vm(vm.id), vm.base());
             self.strand(m, vm, format!("{reason}; 'vm recover' takes an older backup"));
         }
         let waits =
             |row: &&Volume| row.stage == Stage::Creating && row.source.image().is_some_and(|id| images.contains(&id));
         for row in self.volumes.values().filter(waits).cloned().collect::<Vec<_>>() {
-            self.restored.update(&Resource::Volume(row.id), |cover| *cover = Cover::Nothing);
+            self.note_failed_reader(Resource::Volume(row.id), row.source.image().unwrap_or(ImageId::NONE));
             self.put_volume(Volume {
                 stage: Stage::Failed,
                 reason: self.reason(ReasonCode::DiskLost, reason.clone()),
                 ..row
             });
         }
+    }
+
+    fn note_failed_reader(&mut self, reader: Resource, image: ImageId) {
+        if self.knows(crate::level::RESTORES) {
+            let cover = self.restored.get(&reader).copied().unwrap_or(Cover::Anew);
+            self.offsite_stores.update(&0, |it| it.failed_readers.push((reader, image, cover)));
+        }
+        self.restored.update(&reader, |cover| *cover = Cover::Nothing);
+    }
+
+    /// Undoes [`Self::fail_readers_of`] for the files that are tried again, unless an owner has chosen another source since.
+    pub(super) fn retry_failed_readers(&mut self, m: EntryContext) {
+        let readers = self.offsite().map(|it| it.failed_readers.clone()).unwrap_or_default();
+        let is_damaged = |link: &Image| matches!(self.offsite_stage(link), Some(OffsiteStage::Damaged(_)));
+        let (waiting, retried): (Vec<_>, Vec<_>) = readers
+            .into_iter()
+            .partition(|(_, image, _)| self.images.get(image).is_some_and(|it| self.chain(it).any(is_damaged)));
+        if retried.is_empty() {
+            return;
+        }
+        self.offsite_stores.update(&0, |it| it.failed_readers = waiting);
+        for (reader, image, cover) in retried {
+            if self.images.contains(&image) && self.retry_reader(m, reader, image).is_some() {
+                self.restored.update(&reader, |it| *it = cover);
+            }
+        }
+    }
+
+    fn retry_reader(&mut self, m: EntryContext, reader: Resource, image: ImageId) -> Option<()> {
+        let has_failed = |vm: &&Vm| vm.phase == Some(Phase::Failed) && vm.wanted != Wanted::Deleted;
+        match reader {
+            Resource::Vm(id) => {
+                let vm =
+                    self.vms.get(&id).filter(has_failed).filter(|it| it.placement.is_none() && it.base() == image)?;
+                self.begin_anew(m, Vm { existed: false, ..vm.clone() }, false);
+            }
+            Resource::Volume(id) => {
+                let is_as_left = |it: &&Volume| it.stage == Stage::Failed && it.source.image() == Some(image);
+                let row = self.volumes.get(&id).filter(is_as_left).filter(|it| it.file.is_none())?.clone();
+                // Its machine has failed with it, unless that has nothing to start from either.
+                let has_source =
+                    |vm: &&Vm| !vm.existed && self.restored.get(&Resource::Vm(vm.id)) != Some(&Cover::Nothing);
+                let vm = row.vm().and_then(|vm| self.vms.get(&vm)).filter(has_failed).filter(has_source).cloned();
+                self.put_volume(Volume { stage: Stage::Creating, reason: Reason::default(), changed_at: m.now, ..row });
+                vm.into_iter().for_each(|vm| self.begin_anew(m, vm, true));
+            }
+            _ => return None,
+        }
+        Some(())
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 use api::{At, error::ApiError, moment::moment_text, size_text, tls::RecoveryKey};
 use clap::Args;
-use offsite::{Access, Damage, Found, Reader};
+use offsite::{Access, Damage, Found, Reader, Reclaim, Store, s3::S3};
 use serde_json::json;
 
 use crate::{
@@ -19,7 +19,7 @@ pub struct BucketArgs {
     /// File with the bucket's keys, as one line: default login ACCESS-KEY password SECRET-KEY
     #[arg(long, value_name = "@FILE")]
     pub keys: Option<String>,
-    /// The bucket's region [default: us-east-1]
+    /// The bucket's region [default: the one that the server names, else us-east-1]
     #[arg(long)]
     pub region: Option<String>,
 }
@@ -37,13 +37,29 @@ impl BucketArgs {
         Ok(text)
     }
 
-    /// Reads the newest restore point, up to `at`. Warns of newer ones that cannot be read.
-    pub async fn find(&self, url: &str, key: &RecoveryKey, at: Option<At>) -> Result<(Found, Access)> {
+    fn open(&self, url: &str) -> Result<(S3, Access)> {
         let region = self.region.as_deref().unwrap_or(offsite::DEFAULT_REGION).into();
         let access = Access { url: url.into(), region, keys: self.netrc()? };
-        let found = Reader::with_recovery_key(key)?.find(&access.bucket()?, until(at)?).await?;
+        let s3 = access.bucket()?.patient().reporting_retries(|why| eprintln!("warning: {}", printable(why)));
+        Ok((s3, access))
+    }
+
+    /// Reads the newest restore point, up to `at`. Warns of newer ones that cannot be read.
+    pub async fn find(
+        &self,
+        url: &str,
+        key: &RecoveryKey,
+        at: Option<At>,
+        history: Option<u64>,
+    ) -> Result<(Found, Access)> {
+        let (s3, access) = self.open(url)?;
+        let found = Reader::with_recovery_key(key)?.find_in_history(&s3, until(at)?, history).await?;
         found.skipped.iter().take(10).for_each(|why| eprintln!("warning: passed over: {}", printable(why)));
-        Ok((found, access))
+        Ok((found, Access { region: s3.region(), ..access }))
+    }
+
+    pub(super) async fn reclaim(&self, url: &str, key: &str, (cloud, epoch): (&str, u64)) -> Result<Reclaim> {
+        Store::of(self.open(url)?.0, cloud).reclaim(&recovery_key(key)?, epoch).await
     }
 }
 
@@ -61,7 +77,7 @@ pub fn until(at: Option<At>) -> Result<Option<u64>, ApiError> {
 }
 
 pub(super) async fn verify(
-    Found { store, point, backup, catalogue, skipped, times }: Found,
+    Found { store, point, backup, catalogue, skipped, times, histories }: Found,
     quick: bool,
     format: Format,
 ) -> Result<()> {
@@ -83,12 +99,17 @@ pub(super) async fn verify(
     let machines = backup.state.vms().len();
     let told = json!({
         "cluster": store.cloud, "point_at_millis": point.made_at, "points": times, "machines": machines, "files": files.len(),
-        "bytes": bytes, "damaged": damaged, "skipped": skipped,
+        "bytes": bytes, "damaged": damaged, "skipped": skipped, "history": point.epoch,
+        "histories": Vec::from_iter(histories.iter().map(|it| json!({ "history": it.lineage.epoch, "point_at_millis": it.newest }))),
     });
     let facts = [
         ("cloud", store.cloud.clone()),
         ("point", format!("{}; the recovery key opens it, and its state is sound", moment_text(point.made_at))),
         ("all points", format!("{}, since {}", times.len(), moment_text(times.first().copied().unwrap_or(0)))),
+        (
+            "history",
+            if histories.len() > 1 { format!("{}, one of {}", point.epoch, histories.len()) } else { String::new() },
+        ),
         ("machines", machines.to_string()),
         (
             "files",

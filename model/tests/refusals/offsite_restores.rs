@@ -1,0 +1,212 @@
+//! Tests the order of off-site uploads, and what a restore reserves, retries and isolates.
+
+use model::{
+    command::{BackupMade, BackupReport, VmReport},
+    offsite::{Backlog, Cover},
+    *,
+};
+
+use super::{Cloud, NODE};
+
+fn config() -> OffsiteConfig {
+    OffsiteConfig { url: "bucket".into(), region: "here".into(), ..OffsiteConfig::default() }
+}
+
+/// A cloud with a store, and two running VMs that cannot share a host: `small`, and the more important `erp`.
+struct Site {
+    cloud: Cloud,
+    small: VmId,
+    erp: VmId,
+}
+
+impl Site {
+    fn new() -> Self {
+        let mut cloud = Cloud::new();
+        cloud.done(Command::Cloud(CloudCommand::RaiseLevel { level: level::LATEST }));
+        cloud.done(Command::Offsite(OffsiteCommand::Set { config: config() }));
+        let [small, erp] = [("small", 1, NODE), ("erp", 200, NodeId(2))].map(|(name, priority, node)| {
+            cloud.done(Command::Vm(VmCommand::Create {
+                groups: vec![],
+                tenant: TenantId(1),
+                name: name.into(),
+                image: ImageId(1),
+                flavor: "tiny".into(),
+                nics: vec![NetworkId(1).into()],
+                ssh_keys: Vec::new(),
+                user_data: String::new(),
+                recovery: Recovery::RestartInPlace,
+                disposable: false,
+                priority,
+                password_hash: String::new(),
+                anti_affinity_group: "apart".into(),
+                count: None,
+                extras: Default::default(),
+            }));
+            let vm = VmId(cloud.state.cluster().last_vm);
+            cloud.done(Command::Vm(VmCommand::Place { vm, node }));
+            let epoch = cloud.state.vms().get(&vm).unwrap().placement.unwrap().epoch;
+            let reports = vec![Report::Vm(VmReport::new(vm, epoch, Phase::Running))];
+            cloud.done(Command::Host(HostCommand::Report { node, incarnation: 1, reports }));
+            vm
+        });
+        Self { cloud, small, erp }
+    }
+
+    fn vm(&self, id: VmId) -> &Vm {
+        self.cloud.state.vms().get(&id).unwrap()
+    }
+
+    fn back_up(&mut self, vm: VmId) -> Image {
+        self.cloud.done(Command::Vm(VmCommand::BackUp { vm, full: true }));
+        let (Placement { node, epoch }, number) = (self.vm(vm).placement.unwrap(), self.vm(vm).backups.asked);
+        let made = BackupMade {
+            digest: Digest::of(&self.cloud.index.to_le_bytes()),
+            size_bytes: 1 << 20,
+            virtual_bytes: 1 << 30,
+            age_millis: 0,
+            consistency: Consistency::Frozen,
+            parent: None,
+            parts: Default::default(),
+        };
+        let reports = vec![Report::Backup(BackupReport { vm, epoch, number, outcome: Ok(made) })];
+        self.cloud.done(Command::Host(HostCommand::Report { node, incarnation: 1, reports }));
+        self.cloud.state.backups_of(vm).next_back().unwrap().clone()
+    }
+
+    fn note(&mut self, news: OffsiteNews) {
+        self.cloud.done(Command::Offsite(OffsiteCommand::Note { url: config().url, news }));
+    }
+
+    fn note_file(&mut self, digest: Digest, news: FileNews) {
+        let folder = self.cloud.state.offsite_files().get(&digest).unwrap().folder.clone();
+        self.note(OffsiteNews::File { digest, folder, news });
+    }
+
+    /// Uploads the next file, writes a point, and returns the VM that the file is a backup of.
+    fn upload(&mut self) -> Option<VmId> {
+        let Image { digest, backup, .. } = *self.cloud.state.offsite_uploads()[0];
+        self.note(OffsiteNews::Begun { digest, unique: String::new(), sealed_key: Vec::new() });
+        self.note_file(digest, FileNews::Stored(Default::default()));
+        self.write_point();
+        backup.map(|of| of.vm)
+    }
+
+    fn write_point(&mut self) {
+        let (at, last_image) = (self.cloud.state.now(), ImageId(self.cloud.state.cluster().last_image));
+        self.note(OffsiteNews::Point(OffsitePoint { at, index: self.cloud.index, last_image }));
+    }
+
+    /// Backs both VMs up, loses the site, and returns the backups of `small` and `erp`.
+    fn burn(&mut self) -> [Image; 2] {
+        let backups = [self.small, self.erp].map(|vm| self.back_up(vm));
+        while !self.cloud.state.offsite_uploads().is_empty() {
+            self.upload();
+        }
+        let (point, controller) = (self.cloud.state.now(), self.cloud.state.next_founder());
+        self.cloud.index = INDICES_PER_SECOND;
+        let (name, address) = ("new".into(), "192.0.2.9:7470".into());
+        self.cloud.done(Command::Cloud(CloudCommand::Rebuild { epoch: 1, controller, name, address, operator: None }));
+        self.cloud.done(Command::Offsite(OffsiteCommand::Restore { config: config(), point }));
+        assert_eq!(self.cloud.state.offsite().unwrap().ancestors, [(0, point)].into());
+        backups
+    }
+
+    fn add_host(&mut self) -> NodeId {
+        let (token, role) = (Digest([7; 32]), JoinRole::Agent);
+        self.cloud.done(Command::Cloud(CloudCommand::IssueJoinToken { token, role, valid_millis: 60_000 }));
+        self.cloud.done(Command::Node(NodeCommand::Join { token, name: "new".into() }));
+        let node = NodeId(self.cloud.state.cluster().last_node);
+        self.cloud.attach(node);
+        node
+    }
+
+    /// Returns the VMs that the plan places once this backup is on the host.
+    fn placed_after_download(&mut self, node: NodeId, image: &Image) -> Vec<VmId> {
+        self.cloud.done(Command::Image(ImageCommand::AddReplica { image: image.id, node }));
+        self.cloud.says(node, image.id, true);
+        let plan = plan::work(&self.cloud.state, &Telemetry::default(), self.cloud.state.now());
+        let placed = |it| if let Command::Vm(VmCommand::Place { vm, .. }) = it { Some(vm) } else { None };
+        plan.into_iter().filter_map(placed).collect()
+    }
+}
+
+#[test]
+fn a_slow_link_serves_the_vms_in_turn() {
+    let mut site = Site::new();
+    let round = |_| {
+        site.back_up(site.small);
+        site.back_up(site.erp);
+        site.upload()
+    };
+    let uploads: Vec<_> = (0..7).map(round).flatten().collect();
+    assert_eq!(uploads, [site.small, site.erp].repeat(3));
+}
+
+#[test]
+fn a_vm_is_behind_although_each_waiting_backup_is_deleted_young() {
+    let (mut site, mut backlog, mut lags) = (Site::new(), Backlog::default(), Vec::new());
+    site.cloud.done(Command::Cloud(CloudCommand::SetSetting { name: setting::OFFSITE_BEHIND.into(), value: 20_000 }));
+    site.upload();
+    site.back_up(site.erp);
+    site.upload();
+    // An hour without a newer backup is no lag.
+    site.cloud.index += 3600;
+    let mut waiting = site.back_up(site.erp);
+    for _ in 0..8 {
+        site.write_point();
+        lags.push(backlog.lag(&site.cloud.state, site.cloud.state.now()));
+        let older = std::mem::replace(&mut waiting, site.back_up(site.erp));
+        site.cloud.done(Command::Image(ImageCommand::Delete { image: older.id }));
+    }
+    assert!(lags[0].is_empty() && lags[7].starts_with("its newest data of acme/erp is of "), "{lags:?}");
+    site.upload();
+    assert_eq!(backlog.lag(&site.cloud.state, site.cloud.state.now()), "");
+}
+
+#[test]
+fn an_important_vm_keeps_its_place_while_it_is_downloaded() {
+    let mut site = Site::new();
+    let ([of_small, of_erp], node) = (site.burn(), site.add_host());
+    assert_eq!(site.placed_after_download(node, &of_small), []);
+    assert_eq!(site.placed_after_download(node, &of_erp), [site.erp]);
+}
+
+#[test]
+fn a_sync_retries_the_vm_whose_backup_was_damaged() {
+    let mut site = Site::new();
+    let ([_, backup], node) = (site.burn(), site.add_host());
+    let outcome =
+        |site: &Site| (site.vm(site.erp).status(), *site.cloud.state.restored().get(&Resource::Vm(site.erp)).unwrap());
+    site.note_file(backup.digest, FileNews::Damaged("a part is missing".into()));
+    assert_eq!(outcome(&site), (Status::Failed, Cover::Nothing));
+    site.cloud.done(Command::Offsite(OffsiteCommand::Ask { drill: false }));
+    assert_eq!(outcome(&site), (Status::Pending, Cover::Backup(offsite::taken_at(&backup))));
+    assert_eq!(site.placed_after_download(node, &backup), [site.erp]);
+    assert_eq!(site.vm(site.erp).base(), backup.id);
+    invariant::check(&site.cloud.state).unwrap();
+}
+
+#[test]
+fn only_a_real_restore_claims_addresses_and_opens_ceph() {
+    for is_practice in [false, true] {
+        let mut site = Site::new();
+        let (name, ceph_pool, fsid) = ("fast".into(), "rbd".into(), "6f0c2a51-8a43-4b59-9d3e-0c1f5e7a2b64".into());
+        let pool = StoragePoolCommand::Create { name, fsid, ceph_pool, bytes: 1 << 40, weight_milli: 0 };
+        site.cloud.done(Command::StoragePool(pool));
+        let ranges = vec![([203, 0, 113, 10].into(), [203, 0, 113, 11].into())];
+        site.cloud.done(Command::FloatingIp(FloatingIpCommand::SetPool { ranges }));
+        site.cloud.done(Command::FloatingIp(FloatingIpCommand::Create { tenant: TenantId(1), vm: Some(site.erp) }));
+        let [_, backup] = site.burn();
+        if is_practice {
+            site.cloud.done(Command::Offsite(OffsiteCommand::Practise));
+        }
+        let node = site.add_host();
+        site.placed_after_download(node, &backup);
+        site.cloud.done(Command::Vm(VmCommand::Place { vm: site.erp, node }));
+        let Assignment { networks, storage, .. } = site.cloud.state.assignment(node).unwrap();
+        let reaches_out =
+            [networks[0].outside == Outside::Nat, !networks[0].router.claims.is_empty(), !storage.pools.is_empty()];
+        assert_eq!(reaches_out, [!is_practice; 3]);
+        invariant::check(&site.cloud.state).unwrap();
+    }
+}
