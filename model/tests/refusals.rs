@@ -20,6 +20,7 @@ mod chains;
 mod deadlines;
 mod everyday;
 mod floating;
+mod forecasts;
 mod gateways;
 mod hardware;
 mod health_table;

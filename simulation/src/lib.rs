@@ -20,6 +20,7 @@ pub mod cloud;
 pub mod coverage;
 pub mod dice;
 pub mod failovers;
+pub mod forecasts;
 mod passthrough;
 pub mod power_cuts;
 pub mod scale;

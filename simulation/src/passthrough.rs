@@ -2,7 +2,7 @@
 
 use model::{Command, DeviceClassCommand, DeviceCount, NodeId, PciDevice, PciFunction, Recovery, TenantId};
 
-use crate::cloud::Cloud;
+use crate::{cloud::Cloud, dice::Dice};
 
 pub const WEIGHT_MILLI: u64 = 500;
 const CLASS: &str = "gpu";
@@ -28,7 +28,11 @@ pub fn begin(cloud: &mut Cloud) {
 
 pub fn of_new_machine(cloud: &mut Cloud, recovery: Recovery) -> Option<Vec<DeviceCount>> {
     let may = !cloud.around.quorum.state.device_classes().is_empty() && recovery != Recovery::Exclusive;
-    may.then(|| vec![DeviceCount { class: CLASS.into(), count: 1 + cloud.around.dice.below(2) as u32 }])
+    may.then(|| units(&mut cloud.around.dice))
+}
+
+pub fn units(dice: &mut Dice) -> Vec<DeviceCount> {
+    vec![DeviceCount { class: CLASS.into(), count: 1 + dice.below(2) as u32 }]
 }
 
 /// Looks at the guests themselves, also at those that the quorum has given up.

@@ -13,6 +13,8 @@ use model::{
     ImageCommand, ImageFormat, ImageId, JoinRole, NetworkCommand, NetworkId, NodeCommand, NodeId, Outside, Phase,
     Quota, Recovery, Reply, Role, State, Telemetry, TenantCommand, TenantId, Timestamp, VmCommand, VmId, bill,
     command::VmReport,
+    downtime::Voter,
+    forecast::{Fate, Forecaster},
     plan,
     telemetry::{Heard, NodeStatus},
 };
@@ -47,6 +49,8 @@ pub struct Cost {
     pub idle_plan: Duration,
     /// Time to load the state from its rows, with its indexes.
     pub load: Duration,
+    /// Time to forecast the loss of one host.
+    pub forecast: Duration,
     /// Time to read a hundred rows of a tenant.
     pub page: Duration,
     /// Time to compute all tenants' bills. `bill_agrees` says whether the reloaded state gives the same bills.
@@ -54,6 +58,7 @@ pub struct Cost {
     pub bill_agrees: bool,
 }
 
+#[derive(Clone)]
 pub(crate) struct Cloud {
     pub state: State,
     pub telemetry: Telemetry,
@@ -75,6 +80,8 @@ pub fn measure(nodes: u64, machines: u64) -> Cost {
     let idle_plan = median(|| assert_eq!(plan::plan(&cloud.state, &cloud.telemetry, cloud.now()), []));
     let tenant = TenantId(machines.div_ceil(A_TENANT));
     let page = median(|| assert!(cloud.state.owned_after::<model::Vm>(tenant, VmId(0)).take(100).count() > 0));
+    let (voters, host) = (crate::forecasts::voters(), [NodeId(1)].into());
+    let forecast = median(|| assert_eq!(cloud.forecaster(&voters).lose(&host).count(Fate::Freezes), 0));
     let (bill, total) = timed(|| cloud.bills());
 
     let rows: Vec<_> = cloud.state.rows().filter_map(|row| Some((row.table, row.key, row.row?))).collect();
@@ -95,6 +102,7 @@ pub fn measure(nodes: u64, machines: u64) -> Cost {
         reported,
         idle_plan,
         load,
+        forecast,
         page,
         bill,
         bill_agrees: again.bills() == total,
@@ -264,6 +272,10 @@ impl Cloud {
         let bills =
             self.state.tenants().values().map(|tenant| bill::bill(&self.state, tenant.id, Timestamp(0), until, until));
         bills.fold((0, 0), |(sum, lines), bill| (sum + bill.total_nano, lines + bill.lines.len()))
+    }
+
+    pub fn forecaster<'a>(&'a self, voters: &'a [Voter]) -> Forecaster<'a> {
+        Forecaster { state: &self.state, telemetry: &self.telemetry, voters, index: self.index, now: self.now() }
     }
 
     /// Lets time pass. Each entry takes a millisecond too.

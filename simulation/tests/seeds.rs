@@ -25,6 +25,22 @@ fn a_host_that_was_called_empty_stays_so_and_lost_machines_get_room_by_priority(
     }
 }
 
+#[test]
+fn a_loss_ends_as_it_was_forecast() {
+    let mut missing = vec!["restarts", "since-backup", "disposable", "policy", "no-backup", "no-host", "load-balancer"];
+    for seed in 0..seeds() {
+        let words = simulation::forecasts::run(seed).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
+        missing.retain(|word| !words.contains(word));
+    }
+    assert!(missing.is_empty() || seeds() < SEEDS, "never forecast: {missing:?}");
+}
+
+#[test]
+fn the_reserve_absorbs_each_loss_and_holds_no_vm_back_in_vain() {
+    let run = |seed| simulation::forecasts::reserve::run(seed).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
+    assert!((0..2 * seeds()).map(run).sum::<usize>() > 0, "the reserve has held no VM back");
+}
+
 fn automation_seeds() -> std::ops::Range<u64> {
     0..if seeds() < SEEDS { 7 * seeds() } else { 1000 }
 }

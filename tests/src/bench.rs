@@ -25,6 +25,7 @@ pub mod disk;
 pub mod etcd;
 pub mod failover;
 pub mod fleet;
+pub mod forecast;
 pub mod growth;
 pub mod idle;
 pub mod load;

@@ -24,6 +24,7 @@ mod dump;
 mod everyday;
 mod everyday_libvirt;
 mod fairness;
+mod forecasts;
 mod format0_libvirt;
 mod former_words;
 mod generated_clients;

@@ -50,7 +50,7 @@ pub(crate) struct Latest {
     inputs: Inputs,
     index: u64,
     made_at: Instant,
-    took: Duration,
+    pub took: Duration,
 }
 
 /// What an overview depends on, beside the rows that watchers hear of.

@@ -64,6 +64,7 @@ fn main() {
     bars("to create a machine, us", &costs, |cost| 1e6 / cost.created);
     bars("to decide where it goes, us", &costs, |cost| 1e6 / cost.decided);
     bars("to place it, us", &costs, |cost| 1e6 / cost.placed);
+    bars("to forecast the loss of one host, ms", &costs, |cost| cost.forecast.as_secs_f64() * 1e3);
     bars("to load it, us", &costs, |cost| cost.load.as_secs_f64() * 1e6 / cost.machines as f64);
     bars("to bill it, us", &costs, |cost| cost.bill.as_secs_f64() * 1e6 / cost.machines as f64);
 }

@@ -37,7 +37,7 @@ fn main() -> ExitCode {
                 eprintln!("seed {}: {broken}\n", outcome.seed);
                 return tell(outcome.seed);
             }
-            if let Err(broken) = simulation::automation::run(outcome.seed) {
+            if let Err(broken) = other_stories(outcome.seed) {
                 println!("seed {}: {broken}", outcome.seed);
                 return ExitCode::FAILURE;
             }
@@ -53,10 +53,16 @@ fn main() -> ExitCode {
     ExitCode::from(3)
 }
 
+fn other_stories(seed: u64) -> Result<(), String> {
+    simulation::automation::run(seed)?;
+    simulation::forecasts::run(seed)?;
+    simulation::forecasts::reserve::run(seed).map(drop)
+}
+
 fn tell(seed: u64) -> ExitCode {
     let outcome = run(seed, true);
     outcome.story.iter().for_each(|line| println!("{line}"));
-    match outcome.broken.or_else(|| simulation::automation::run(seed).err()) {
+    match outcome.broken.or_else(|| other_stories(seed).err()) {
         Some(broken) => {
             println!("seed {seed}: {broken}\nagain: make simulate SEED={seed}");
             ExitCode::FAILURE

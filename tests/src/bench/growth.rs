@@ -19,6 +19,7 @@ use testkit::{
 use super::{
     LOOK_AGAIN, Settings, TENANT, failover,
     fleet::{Fleet, Listening},
+    forecast,
     load::{self, Operation},
     populate::{applied, at_rest, capacity, create, create_networks, place, prepare, run, start},
     store, until, watchers,
@@ -62,6 +63,7 @@ pub struct Growth {
     pub failovers: Vec<Failover>,
     pub joining: failover::Joining,
     pub resident_mib: f64,
+    pub forecasting: forecast::Forecasting,
 }
 
 /// Results of killing the leader, with all hosts in session.
@@ -156,6 +158,8 @@ async fn grow(cluster: &mut Cluster, root: &Path, settings: &Settings) -> anyhow
     eprintln!("  {ran_per_second:.0} said to run a second");
     let resident_mib = cluster.resident_bytes() as f64 / 1_048_576.0;
     eprintln!("  a member has {resident_mib:.0} MiB");
+    let forecasting = forecast::measure(cluster, &clients[0], Duration::from_secs_f64(10.0 * settings.seconds)).await?;
+    eprintln!("  {forecasting:?}");
     let mut failovers = Vec::new();
     for _ in 0..FAILOVERS {
         let failover = fail_over(cluster, &fleet).await?;
@@ -190,6 +194,7 @@ async fn grow(cluster: &mut Cluster, root: &Path, settings: &Settings) -> anyhow
         failovers,
         joining,
         resident_mib,
+        forecasting,
     })
 }
 

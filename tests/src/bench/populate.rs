@@ -116,7 +116,10 @@ fn network(number: usize) -> String {
 
 pub(super) async fn create_one(client: &Client, name: String, in_network: usize) -> anyhow::Result<()> {
     let (tenant, image, flavor, network) = (TENANT.into(), "disk".into(), "small".into(), network(in_network));
-    let machine = CreateVmRequest { tenant, name, image, flavor, network, ..CreateVmRequest::default() };
+    // Forecasts have most work with machines that move.
+    let (recovery, disposable) = ("available".into(), true);
+    let machine =
+        CreateVmRequest { tenant, name, image, flavor, network, recovery, disposable, ..CreateVmRequest::default() };
     client.mutate(new_request_id(), machine, async |mut stub, request| stub.create_vm(request).await).await?;
     Ok(())
 }

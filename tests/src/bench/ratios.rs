@@ -54,6 +54,8 @@ pub fn of(results: &Results) -> Vec<Ratio> {
     let memory = |system| results.memory.iter().find(|it| it.system == system).map(|it| it.resident_mib);
     add("a member's memory after the run ÷ etcd's".into(), memory(TREFOIL), memory(ETCD));
     if let Some(growth) = &results.growth {
+        let (busy, quiet) = (growth.forecasting.busy_p99_millis, growth.forecasting.quiet_p99_millis);
+        add("writes' p99 with forecasts ÷ without".into(), Some(busy), Some(quiet));
         let writes = rate(ETCD, Operation::Write);
         add("machines reported as running ÷ etcd's writes".into(), Some(growth.ran_per_second), writes);
         add("machines placed ÷ etcd's writes".into(), Some(growth.placed_per_second), writes);

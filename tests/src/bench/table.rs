@@ -155,6 +155,7 @@ fn print_growth(results: &Results) {
         );
     }
     println!("  resident memory of a member: {:.0} MiB", growth.resident_mib);
+    println!("  the forecasts of all hosts take {:.2} s", growth.forecasting.seconds);
     println!("  a follower that was killed is back in {:.1} s", growth.restart_seconds);
     for failover in &growth.failovers {
         println!("  {failover}");

@@ -35,6 +35,8 @@ pub fn power_cut(cloud: &Cloud, guest: &Guest) -> Result<String> {
     })?;
 
     let servers = mail_server(cloud, if guest.node == "h1" { "h2" } else { "h1" })?;
+    let (plan, forecast) =
+        (cloud.ask(&["recovery", "plan", &guest.node])?, cloud.run(&["recovery", "plan", &guest.node])?);
     let cut = Instant::now();
     cloud.run(&["lab", "poweroff", &guest.node])?;
     until("the host is declared lost", CHANGE, || {
@@ -53,6 +55,7 @@ pub fn power_cut(cloud: &Cloud, guest: &Guest) -> Result<String> {
     let after = moved.booted(cloud)?;
     ensure!(after.boots == before.boots + 1, "its disk has booted {} times, not {}", after.boots, before.boots + 1);
     let answered = cut.elapsed();
+    let outcomes = compare_with_forecast(cloud, &plan)?;
     let mail = until("a mail tells of it", CHANGE, || Ok(servers.find(OPERATOR, "node-lost").ok()))?;
     let [subject, text] =
         ["subject", "text"].map(|part| mail[part].as_str().unwrap_or_default().trim().replace('\n', "\n      "));
@@ -62,6 +65,7 @@ pub fn power_cut(cloud: &Cloud, guest: &Guest) -> Result<String> {
     nothing_left(cloud)?;
     Ok(format!(
         "{} lost power; declared lost after {:.1} s, {} started on {} after {:.1} s and answered after {:.1} s, boot {} of the same disk\n\
+         \n      {}\n\n      {outcomes}\n\
          \n      To: {OPERATOR}\n      Subject: {subject}\n\n      {text}",
         guest.node,
         declared.as_secs_f64(),
@@ -69,8 +73,34 @@ pub fn power_cut(cloud: &Cloud, guest: &Guest) -> Result<String> {
         moved.node,
         started.as_secs_f64(),
         answered.as_secs_f64(),
-        after.boots
+        after.boots,
+        forecast.lines().next().unwrap_or_default()
     ))
+}
+
+/// Writes each VM's forecast beside its outcome, and checks that they agree.
+fn compare_with_forecast(cloud: &Cloud, plan: &Value) -> Result<String> {
+    let mut lines = vec![format!("{:<16}{:<36}OUTCOME", "VM", "FORECAST")];
+    for told in rows(plan.clone(), "vms")? {
+        let [name, tenant, fate, data_loss] =
+            ["name", "tenant", "fate", "data_loss"].map(|key| told[key].as_str().unwrap_or_default());
+        let describe = |fate: &str, is_from_backup| {
+            format!("{}{}", fate.replace('-', " "), if is_from_backup { ", from its backup" } else { "" })
+        };
+        let forecast = describe(fate, data_loss == "since-backup");
+        let outcome = until(&format!("{name} {forecast}"), CHANGE, || {
+            let vm = cloud.ask(&["vm", "show", name, "--tenant", tenant])?;
+            let fate = match vm["status"].as_str() {
+                Some("running") if vm["node"] != plan["nodes"][0] => "restarts",
+                _ if vm["wanted"] == "stopped" => "stopped",
+                Some("lost" | "pending") => "stays-down",
+                _ => return Ok(None),
+            };
+            Ok(Some(describe(fate, vm["loss"]["data_from_millis"].as_u64() > Some(0))).filter(|it| *it == forecast))
+        })?;
+        lines.push(format!("{name:<16}{forecast:<36}{outcome}"));
+    }
+    Ok(lines.join("\n      "))
 }
 
 /// Starts a mail server on a host, and makes it the cloud's receiver.

@@ -51,6 +51,7 @@ impl Service {
                 self.core.replica.now(),
             );
             status.forecast_age_millis = Some(latest.current_at.elapsed().as_millis() as u64);
+            status.forecast_duration_millis = if tenant.is_none() { latest.took.as_millis() as u64 } else { 0 };
             match tenant {
                 Some(tenant) => add_tenants_vms(&mut status, &latest.overview, (&caller, tenant), limit, now),
                 None => add_servers(&mut status, &latest.overview, limit, now),

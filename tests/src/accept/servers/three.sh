@@ -60,6 +60,10 @@ cut_power() {
   runs_on victim "$host" || t vm migrate victim --to "rack$host" --wait
   ! runs_on writer "$host" || t vm migrate writer --to "rack$((host % 3 + 1))" --wait
   count
+  await says '^holds holds victim restarts none$' field 'it["quorum"], it["storage"], *[v[k] for v in it["vms"] for k in ("name", "fate", "data_loss")]' recovery plan "rack$host"
+  says '^stops stops$' field 'it["quorum"], it["storage"]' recovery plan rack1 rack2
+  tell "'trefoil status' says in advance what each loss would cost"
+  show t status
   longest >/dev/null
   tell "rack$host loses power and link, with its controller, its monitor, its disk and the machine 'victim'"
   machines unplug "$host"
@@ -71,6 +75,7 @@ cut_power() {
   tell "  it runs elsewhere after $ran s (bar: 45), with all $flushed flushed writes; the other guest stalled for ${stall}0 ms (bar: 15 s)"
   ((stall < 9000)) || fail 'a write of the other guest has failed'
   await says 'outlasts a host +no' t storage-pool show ceph
+  await says '^stops stops stops stops$' field '*[s[k] for s in it["servers"] for k in ("quorum", "storage")]' status
 }
 
 replace_disk() {
