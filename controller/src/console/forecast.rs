@@ -49,7 +49,9 @@ pub(super) fn section(visit: &Visit, status: &CloudStatus) -> Markup {
             ul.servers aria-label="If a server fails" { @for it in servers { (server(visit, it, &status.leader)) } }
             p.faint {
                 @if status.more > 0 { "And " a href=(visit.link("/nodes")) { (status.more) " more servers" } ", none of them worse. " }
-                @if let Some(site) = &status.site {
+                @if status.site.is_some_and(|it| !it.has_restore_point) {
+                    "If the site is lost, so are all VMs: there is no " a href=(visit.link("/offsite")) { "off-site copy" } "."
+                } @else if let Some(site) = &status.site {
                     "If the site is lost, " (site.restored) " of " (vms_text(site.restored + site.lost)) " can be restored from the "
                     a href=(visit.link("/offsite")) { "off-site store" } ". Data lost: " (site.data_loss_text()) "."
                 }
@@ -136,7 +138,7 @@ fn vms(visit: &Visit, all: &[VmForecast]) -> Markup {
         _ => "bad",
     };
     let rows = html! { @for it in all { tr {
-        td { a href=(visit.link(&format!("/vms/{}", it.id))) { (it.name) } (owner(visit, &it.tenant)) }
+        td { a.whole href=(visit.link(&format!("/vms/{}", it.id))) { (it.name) } (owner(visit, &it.tenant)) }
         td { span.status.(colour(it)) { (it.fate_text()) } }
         td { (it.data_text()) }
         td { @if !it.reason.is_empty() { (sentence(&it.reason)) small { "Remedy: " (it.remedy) } } }

@@ -127,11 +127,13 @@ impl<'a> Admitted<'a> {
                 Err(next) => failure = next,
             }
         }
-        let who = if first.1 == vm { "it" } else { "another VM" };
+        let who = if first.1 == vm { "this VM" } else { "another VM" };
         let name = setting::RESERVE_FAILOVER_CAPACITY;
         Err((
             vm,
-            format!("capacity is reserved for failover: with it, {who} could not restart if a host failed ({name})"),
+            format!(
+                "capacity is reserved for failover: wherever it is placed, {who} could not restart after the loss of a host ({name})"
+            ),
         ))
     }
 

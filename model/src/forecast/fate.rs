@@ -7,7 +7,10 @@ use std::{
 
 use super::{DataLoss, Fate, Forecast, Obstacle, PoolForecast, Trial, Verdict, VmForecast, is_wanted_on};
 use crate::{
-    Image, NodeId, NodeState, Recovery, ReplicaState, Stage, State, Vm, Wanted, placement::Need, safety::Safety,
+    Image, NodeId, NodeState, Recovery, ReplicaState, Stage, State, Vm, Wanted,
+    amount::size_text,
+    placement::{Failed, Need},
+    safety::Safety,
 };
 
 /// An obstacle with its reason and its remedy.
@@ -83,7 +86,7 @@ fn why_it_stays(state: &State, after: &State, vm: &Vm, shared: &Forecast) -> Exp
         return (Obstacle::Paused, why, "see 'trefoil recovery status'".into());
     }
     if row.placement.is_none() || after.awaits_other_host(row) {
-        return (Obstacle::NoHost, row.reason.to_string(), String::new());
+        return (Obstacle::NoHost, String::new(), String::new());
     }
     if let Some(volume) = state.tying_volume(vm) {
         let remedy = format!("move it to a Ceph pool with 'trefoil volume move {} POOL'", volume.name);
@@ -136,7 +139,7 @@ fn add_remedies_for_capacity(trial: &Trial, all: &mut [VmForecast]) {
     let mut waiting: Vec<_> = all.iter_mut().filter(|it| it.obstacle == Some(Obstacle::NoHost)).collect();
     let row = |id| after.vms().get(&id).map(|vm| after.as_released(trial.now, vm).unwrap_or_else(|| vm.clone()));
     let rows: Vec<Option<Vm>> = waiting.iter().map(|it| row(it.vm)).collect();
-    let mut remedies: BTreeMap<Need, String> = BTreeMap::new();
+    let mut remedies: BTreeMap<Need, (String, String)> = BTreeMap::new();
     for (forecast, vm) in waiting.iter_mut().zip(&rows) {
         let Some(need) = vm.as_ref().map(|vm| after.need(vm)) else { continue };
         let find = || {
@@ -144,14 +147,28 @@ fn add_remedies_for_capacity(trial: &Trial, all: &mut [VmForecast]) {
             let judged = others.map(|node| (node, after.failed_checks(node, need))).filter(|it| !it.1.is_empty());
             match judged.min_by_key(|(node, failed)| (failed.len(), Reverse(after.free(node).memory_bytes))) {
                 Some((node, failed)) => {
-                    let steps: Vec<String> = failed.into_iter().map(|it| it.remedy).collect();
-                    format!("add a host, or for {}: {}", node.name, steps.join("; "))
+                    let steps: Vec<&str> = failed.iter().map(|it| it.remedy.as_str()).collect();
+                    (why_no_host(&failed, need), format!("add a host, or for {}: {}", node.name, steps.join("; ")))
                 }
-                None => "add a host".into(),
+                None => ("no other host is left".into(), "add a host".into()),
             }
         };
-        forecast.remedy.clone_from(remedies.entry(need).or_insert_with(find));
+        (forecast.reason, forecast.remedy) = remedies.entry(need).or_insert_with(find).clone();
     }
+}
+
+/// Takes the checks that the closest host fails.
+fn why_no_host(failed: &[Failed], need: Need) -> String {
+    let amount = match failed {
+        [only] if only.check == "memory" => format!("{} of memory", size_text(need.size.memory_bytes)),
+        [only] if only.check == "disk" => format!("{} of disk", size_text(need.size.disk_bytes)),
+        [only] if only.check == "vcpus" => format!("{} vCPUs", need.size.vcpus),
+        _ => {
+            let reasons: Vec<&str> = failed.iter().map(|it| it.reason.as_str()).collect();
+            return format!("no other host can take it (the closest: {})", reasons.join(", "));
+        }
+    };
+    format!("it needs {amount}, and no suitable host would have that free")
 }
 
 /// Lists the running VMs of the other hosts that freeze. It looks at them only if the quorum or a pool stops.

@@ -43,7 +43,7 @@ impl Forecaster<'_> {
             forecast
         };
         let mut servers: Vec<Forecast> = hosts.map(|node| forecast(node.id)).collect();
-        servers.sort_by_cached_key(|it| std::cmp::Reverse(it.severity()));
+        servers.sort_by_cached_key(|it| (std::cmp::Reverse(it.severity()), it.nodes.first().map(|it| it.1.clone())));
         Overview { servers, site: site_loss(self.state) }
     }
 }
