@@ -1,4 +1,5 @@
-//! Writes a backup and those that it stands on as one file, in the form of a full backup (ADR 0106).
+//! Writes a backup and those that it stands on as one file, in the form of a full backup (ADR 0106). Also writes the difference
+//! between two disks, as an increment.
 //!
 //! ```text
 //!  a disk:  header │ L1 table │ refcount table │ refcount blocks │ L2 tables │ data, in the order of the disk
@@ -9,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    Result,
+    Error, Result,
     backup::{Backup, ROOT, part_of},
     device::{Blocks, Device},
     qcow2::{Chain, MAGIC},
@@ -25,6 +26,10 @@ const ENTRIES: u64 = CLUSTER / 8;
 const REFCOUNTS: u64 = CLUSTER / 2;
 /// Flag of an entry whose cluster has the refcount 1.
 const COPIED: u64 = 1 << 63;
+/// An entry for a cluster that reads as zeros, whatever the backing file has.
+const ZEROED: u64 = 1;
+/// The place of the backing file's name, behind the header and its extensions.
+const BACKING_AT: usize = 128;
 /// Clusters that are read at a time, if they follow each other.
 const CLUSTERS_A_READ: usize = 16;
 
@@ -56,6 +61,43 @@ impl Export {
         }
         parts.extend(backup.other_parts()?.into_iter().map(|(name, bytes)| (name, Part::Bytes(bytes))));
         Ok(Self { first: Flat::plan(backup.chain(ROOT)?)?, parts })
+    }
+
+    /// Plans the clusters in which the qcow2 file `new` differs from the chain `old`, newest first. The result names `backing` as
+    /// its backing file. `progress` is told how far the comparison has come.
+    ///
+    /// # Errors
+    /// When the disks differ in size, or are damaged; and the first of `progress`.
+    pub fn increment(
+        new: Device,
+        old: Vec<Device>,
+        backing: &str,
+        progress: &mut dyn FnMut(u64) -> Result<()>,
+    ) -> Result<Self> {
+        let (new, old) = (Chain::open(vec![new])?, Chain::open(old)?);
+        if new.size() != old.size() {
+            return Err(Error::Invalid("the disk has another size than its last backup".into()));
+        }
+        let (mut stored, mut zeroed, mut offset) = (Tables::new(), Tables::new(), 0);
+        let [mut now, mut before] = [(); 2].map(|()| vec![0; CLUSTER as usize]);
+        while offset < new.size() {
+            let (is_in_new, length) = new.is_stored(offset, new.size() - offset)?;
+            let (is_in_old, length) = old.is_stored(offset, length)?;
+            for cluster in
+                (offset / CLUSTER..(offset + length).div_ceil(CLUSTER)).take_while(|_| is_in_new || is_in_old)
+            {
+                let bytes = CLUSTER.min(new.size() - cluster * CLUSTER) as usize;
+                new.fill(cluster * CLUSTER, &mut now[..bytes])?;
+                old.fill(cluster * CLUSTER, &mut before[..bytes])?;
+                if now[..bytes] != before[..bytes] {
+                    stored.entry(cluster / ENTRIES).or_insert([0; _]);
+                    set(if now[..bytes].iter().all(|byte| *byte == 0) { &mut zeroed } else { &mut stored }, cluster);
+                }
+            }
+            offset += length;
+            progress(offset)?;
+        }
+        Ok(Self { first: Flat { zeroed, backing: backing.into(), ..Flat::with(new, stored) }, parts: Vec::new() })
     }
 
     pub fn size(&self) -> u64 {
@@ -92,7 +134,10 @@ impl Part {
 struct Flat {
     disk: Chain,
     /// For each L2 table that is needed, by its number: a bit for each cluster that is stored.
-    stored: BTreeMap<u64, Bits>,
+    stored: Tables,
+    /// Of an increment: the clusters that hide those of its backing file, and that file's name.
+    zeroed: Tables,
+    backing: String,
     /// The first cluster of each section of the file, after the header and the L1 table; and the end.
     refcount_table: u64,
     refcount_blocks: u64,
@@ -102,18 +147,22 @@ struct Flat {
 }
 
 type Bits = [u64; ENTRIES as usize / 64];
+type Tables = BTreeMap<u64, Bits>;
 
 impl Flat {
     fn plan(disk: Chain) -> Result<Self> {
-        let (mut stored, mut offset) = (BTreeMap::<u64, Bits>::new(), 0);
+        let (mut stored, mut offset) = (Tables::new(), 0);
         while offset < disk.size() {
             let (is_stored, length) = disk.is_stored(offset, disk.size() - offset)?;
             for cluster in (offset / CLUSTER..(offset + length).div_ceil(CLUSTER)).take_while(|_| is_stored) {
-                let bits = stored.entry(cluster / ENTRIES).or_insert([0; _]);
-                bits[(cluster % ENTRIES / 64) as usize] |= 1 << (cluster % 64);
+                set(&mut stored, cluster);
             }
             offset += length;
         }
+        Ok(Self::with(disk, stored))
+    }
+
+    fn with(disk: Chain, stored: Tables) -> Self {
         let data: u64 = stored.values().flatten().map(|bits| u64::from(bits.count_ones())).sum();
         let refcount_table = 1 + l1_entries(&disk).div_ceil(ENTRIES).max(1);
         let others = refcount_table + stored.len() as u64 + data;
@@ -125,7 +174,8 @@ impl Flat {
         let refcount_blocks = refcount_table + blocks.div_ceil(ENTRIES);
         let l2_tables = refcount_blocks + blocks;
         let first_data = l2_tables + stored.len() as u64;
-        Ok(Self { disk, stored, refcount_table, refcount_blocks, l2_tables, data: first_data, end: first_data + data })
+        let (zeroed, backing, end) = (Tables::new(), String::new(), first_data + data);
+        Self { disk, stored, zeroed, backing, refcount_table, refcount_blocks, l2_tables, data: first_data, end }
     }
 
     fn size(&self) -> u64 {
@@ -145,8 +195,13 @@ impl Flat {
             out(&counts)?;
         }
         let mut next = self.data;
-        for bits in self.stored.values() {
-            out(&table((0..ENTRIES).map(|entry| is_set(bits, entry)), &mut next, COPIED))?;
+        for (number, bits) in &self.stored {
+            let mut table = table((0..ENTRIES).map(|entry| is_set(bits, entry)), &mut next, COPIED);
+            if let Some(zeroed) = self.zeroed.get(number) {
+                let entries = (0..).zip(table.chunks_exact_mut(8)).filter(|(entry, _)| is_set(zeroed, *entry));
+                entries.for_each(|(_, entry)| entry.copy_from_slice(&ZEROED.to_be_bytes()));
+            }
+            out(&table)?;
         }
         self.stored.iter().try_for_each(|(number, bits)| self.write_data(*number, bits, out))
     }
@@ -166,8 +221,15 @@ impl Flat {
             (96, 4, 4),
             (100, 4, 104),
         ];
-        for (at, width, value) in fields {
+        // The place and length of the backing file's name, and the extension that has its format.
+        let backing =
+            [(8, 8, BACKING_AT as u64), (16, 4, self.backing.len() as u64), (104, 4, 0xe279_2aca), (108, 4, 5)];
+        for (at, width, value) in fields.into_iter().chain(backing.into_iter().filter(|_| !self.backing.is_empty())) {
             header[at..at + width].copy_from_slice(&value.to_be_bytes()[8 - width..]);
+        }
+        if !self.backing.is_empty() {
+            header[112..117].copy_from_slice(b"qcow2");
+            header[BACKING_AT..][..self.backing.len()].copy_from_slice(self.backing.as_bytes());
         }
         header
     }
@@ -190,6 +252,10 @@ impl Flat {
 
 fn l1_entries(disk: &Chain) -> u64 {
     disk.size().div_ceil(CLUSTER * ENTRIES)
+}
+
+fn set(tables: &mut Tables, cluster: u64) {
+    tables.entry(cluster / ENTRIES).or_insert([0; _])[(cluster % ENTRIES / 64) as usize] |= 1 << (cluster % 64);
 }
 
 fn is_set(bits: &Bits, entry: u64) -> bool {

@@ -201,6 +201,7 @@ impl Command {
                 | O::SetBackups { .. }
                 | O::Rename { .. }
                 | O::Move { .. }
+                | O::Revert { .. }
                 | O::Delete { .. } => Right::Member,
                 O::PlaceJob { .. } | O::Expire { .. } => Right::Controller,
             },

@@ -138,6 +138,7 @@ impl Command {
             Self::Network(NetworkCommand::Set { .. }) => level::TRAFFIC,
             Self::Host(HostCommand::Describe { survey, .. }) if survey.encryption.is_some() => level::TUNNELS,
             Self::Offsite(command) if command.is_of_restores_level() => level::RESTORES,
+            Self::Volume(VolumeCommand::Revert { .. } | VolumeCommand::BackUp { full: true, .. }) => level::INCREMENTS,
             Self::Volume(VolumeCommand::Rename { .. } | VolumeCommand::Move { .. })
             | Self::Cloud(CloudCommand::Note { operation: Operation::FetchCephKeys { .. } })
             | Self::Upkeep(crate::UpkeepCommand::NoteCeph { report: Some(_), .. }) => level::CEPH_DISKS,

@@ -257,9 +257,10 @@ fn meters_follow_phases(state: &State) -> Result<(), String> {
 
 fn chains_are_whole(state: &State) -> Result<(), String> {
     for image in state.images().values() {
-        let Some((of, id)) = image.backup.and_then(|of| Some((of, of.parent?))) else { continue };
+        let Some(id) = image.parent() else { continue };
         let parent = state.images().get(&id).ok_or_else(|| format!("{} stands on {id}, which is gone", image.id))?;
-        let fits = parent.backup.is_some_and(|parent| parent.vm == of.vm);
+        let source = |it: &crate::Image| (it.backup.map(|of| of.vm), it.of_volume.map(|of| of.volume));
+        let fits = source(parent) == source(image);
         if !fits || parent.id >= image.id || parent.virtual_bytes != image.virtual_bytes {
             return Err(format!("{} stands on {id}, which is no older copy of its disk", image.id));
         }

@@ -81,6 +81,9 @@ pub const TUNNELS: u32 = 4;
 /// The level that puts data disks into their VM's pool, renames and moves volumes, records what Ceph reports, and hands
 /// out the keys of a Ceph that `setup` has made (ADR 0133, 0134).
 pub const CEPH_DISKS: u32 = 4;
+/// The level at which backups of volumes may be increments, off-site files share pieces, and a volume can be reverted (ADR 0140,
+/// 0141).
+pub const INCREMENTS: u32 = 4;
 /// The level at which updates and scaling groups check their results, and deliveries are kept for each address (ADR 0135, 0136).
 pub const CHECKED_AUTOMATION: u32 = 4;
 

@@ -49,7 +49,7 @@ impl<'a> Sources<'a> {
 
     fn new(state: &'a State, has: fn(&State, &Image) -> bool) -> Self {
         let mut volumes = BTreeMap::new();
-        for image in state.images().values().filter(|image| has(state, image)) {
+        for image in state.images().values().filter(|image| state.chain(image).all(|link| has(state, link))) {
             let own =
                 image.of_volume.filter(|of| of.snapshot.is_none()).map(|of| (of.volume, VolumeSource::Image(image.id)));
             let parts = (0..).skip(image.parts.disks.len()).zip(&image.parts.volumes);

@@ -195,6 +195,8 @@ pub struct Backup {
     /// Parent of an increment, which holds only what was written since that backup.
     pub parent: Option<Digest>,
     pub parts: ImageParts,
+    /// Set for a backup with volumes that a later one may stand on.
+    pub marks: Option<volumes::Marks>,
 }
 
 pub trait Hypervisor: GuestAccess + GuestDevices + GuestVolumes + Send + Sync {

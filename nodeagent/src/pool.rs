@@ -17,6 +17,7 @@ use crate::job::Job;
 pub use rbd::{Key, Monitor, RbdAccess};
 pub use source::Source;
 
+pub mod chain;
 #[cfg(test)]
 pub mod contract;
 pub mod local;
@@ -190,6 +191,8 @@ pub trait Pool: Send + Sync {
     fn grow(&self, image: &str, bytes: u64) -> Result<u64>;
     /// Takes a snapshot, also while a guest writes. Leaves an existing snapshot as it is.
     fn snapshot(&self, snapshot: Snapshot) -> Result<()>;
+    /// Fails if the snapshot is gone, or the name is taken.
+    fn rename_snapshot(&self, snapshot: Snapshot, name: &str) -> Result<()>;
     /// Refused while the snapshot has a clone.
     fn delete_snapshot(&self, snapshot: Snapshot, job: &Job) -> Result<()>;
     /// Returns what `mark_deletion` has stored; 0 if nothing, or if the image is gone.
@@ -214,6 +217,11 @@ pub trait Pool: Send + Sync {
     /// Writes a snapshot to the qcow2 file `to`, which is removed after an error. With `since` the file is an increment
     /// (ADR 0032), unless that snapshot is gone or has another size.
     fn export(&self, snapshot: Snapshot, since: Option<Since>, to: &Path, job: &Job) -> Result<Exported>;
+    /// Copies an image that no guest has open to the new standalone qcow2 file `to`, which is removed after an error. Only a pool
+    /// without snapshots does that.
+    fn copy(&self, image: &str, _to: &Path, _job: &Job) -> Result<Exported> {
+        Err(PoolError::Invalid(format!("the image {image} is copied by way of a snapshot")))
+    }
     /// Asks for Ceph's health, and whether the daemons of `host` may stop; first sets or unsets `noout` for them.
     fn ask(&self, _host: &str, _noout: Option<bool>) -> Result<api::proto::AskCephReply> {
         Ok(Default::default())

@@ -94,6 +94,25 @@ pub fn virtual_bytes(file: &Path) -> io::Result<u64> {
     Ok(u64::from_be_bytes(size))
 }
 
+/// Returns whether the file has dirty bitmaps: the first of the header's autoclear features, which end at offset 96.
+///
+/// # Errors
+/// When the file cannot be read.
+pub fn has_bitmaps(file: &Path) -> io::Result<bool> {
+    let mut head = [0; 96];
+    read_at_most(&File::open(file)?, &mut head)?;
+    Ok(head[7] >= 3 && head[95] & 1 == 1)
+}
+
+/// Lists the bitmaps in the JSON of `qemu-img info`, each with whether it is broken.
+pub fn bitmaps_in(info: &[u8]) -> Vec<(String, bool)> {
+    let info: serde_json::Value = serde_json::from_slice(info).unwrap_or_default();
+    let bitmap = |it: &serde_json::Value| {
+        Some((it["name"].as_str()?.to_owned(), it["flags"].as_array()?.iter().any(|flag| flag == "in-use")))
+    };
+    info["format-specific"]["data"]["bitmaps"].as_array().into_iter().flatten().filter_map(bitmap).collect()
+}
+
 /// Fills the buffer as far as the file goes.
 fn read_at_most(file: &File, buffer: &mut [u8]) -> io::Result<()> {
     let mut filled = 0;

@@ -80,7 +80,7 @@ fn each_kind_starts_with_the_most_disks_and_takes_the_most_cards() {
     for kind in HardwareKind::ALL {
         let disks = (0..DataDisks::MOST).map(|at| DataDisk { name: format!("d{at}"), bytes: 1 << 20 }).collect();
         let mut spec = GuestSpec { disks, ..blank(&host, kind) };
-        spec.media.disk_images = vec![(2, image.clone(), ImageFormat::Raw)];
+        spec.media.disk_images = vec![(2, image.clone(), ImageFormat::Raw, Vec::new())];
         h.make_disk(&spec).unwrap();
         h.start(&spec).unwrap_or_else(|e| panic!("{kind}: {e}"));
         for slot in 1..Nic::MOST as u8 {

@@ -135,7 +135,7 @@ fn a_counting_guest_keeps_every_write_through_an_outage_a_move_and_a_fence() {
     assert_eq!(found.len(), 1, "the guard finds a guest without a root disk");
     assert_eq!(cloud.one.host.throttles(VM), [5000; 4]);
     wait("its guest agent answers", || one.hypervisor.facts(VM).is_ok());
-    let copy = |parent| one.volumes().back_up(VM, Some(&root), &first.disks, Extent::Disks, parent, &job()).unwrap();
+    let copy = |parent| one.volumes().back_up(VM, &[&root], &first.disks, Extent::Disks, parent, &job()).unwrap();
     let full = copy(None);
     assert_eq!(full.consistency, Consistency::Frozen);
     let (full_bytes, full) = (full.size_bytes, one.keep(&full));
@@ -181,7 +181,8 @@ fn a_backup_does_not_fence_a_guest_that_was_stopped_for_want_of_a_lease() {
     side.start(&spec);
     counts_on(&side);
     let (image, client) = (side.image(1), side.client(1).unwrap().to_string());
-    let copy = |parent| side.volumes().back_up(VM, spec.root_volume(), &spec.disks, Extent::Disks, parent, &job());
+    let copy =
+        |parent| side.volumes().back_up(VM, spec.root_volume().as_slice(), &spec.disks, Extent::Disks, parent, &job());
     let snapshots = || pool.info(&image).unwrap().unwrap().snapshots.len();
     let watches = || ceph.rbd(&["status", &format!("{}/{image}", Ceph::POOL)]).unwrap().contains(&client);
     let qemu = qemu_process::find_all(CLUSTER, &host.agent_dir()).unwrap().remove(0);
@@ -217,7 +218,7 @@ fn a_backup_does_not_fence_a_guest_that_was_stopped_for_want_of_a_lease() {
     counts_on(&side);
     let third = copy(Some(&second)).unwrap();
     side.keep(&third);
-    assert_eq!((third.parent, snapshots()), (Some(second.digest), 1));
+    assert_eq!((third.parent, snapshots()), (None, 1), "without a lease, its parent's snapshot got no name");
 
     counts_on(&side);
     stop();

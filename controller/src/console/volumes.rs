@@ -120,6 +120,21 @@ fn move_form(visit: &Visit, volume: &proto::Volume, pools: &[proto::StoragePool]
     }
 }
 
+fn revert_form(visit: &Visit, volume: &proto::Volume, snapshots: &[proto::VolumeSnapshot]) -> Markup {
+    let ready = snapshots.iter().filter(|row| row.status() == VolumeStatus::Ready);
+    let choices: Vec<_> = ready.rev().map(|row| (row.id.clone(), row.name.clone())).collect();
+    let form = Form::new(visit, "revert");
+    html! {
+        @if !choices.is_empty() {
+            @let fields = html! {
+                (form.choice("snapshot", "Snapshot", "", choices))
+                p { "Stop its machine first. What was written since is lost, unless a later snapshot has it. All snapshots stay." }
+            };
+            (form.folded("Revert to a snapshot", fields, "Revert volume", &action!(RevertVolume, "name={}&_then=/volumes", volume.id)))
+        }
+    }
+}
+
 pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError> {
     let volume = visit.read(calls::GetVolume, visit.named(name)).await?;
     let snapshots = snapshots(visit, &volume.tenant, &volume.id).await?;
@@ -142,7 +157,10 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
             a href={ "/activity?tenant=" (volume.tenant) "&on=" (volume.id) } { "Its whole history" }
         }
         @if may_change {
-            @if is_whole { .row.aside { (form::button("Back up", &volume.name, &action!(BackUpVolume, "name={}", volume.id))) } }
+            @if is_whole { .row.aside {
+                (form::button("Back up", &volume.name, &action!(BackUpVolume, "name={}", volume.id)))
+                (form::button("Full backup", &volume.name, &action!(BackUpVolumeInFull, "name={}", volume.id)))
+            } }
             (form::suggestions("machines", &machines))
             (attachment(visit, &volume, is_on_lost_node))
             @if !volume.root {
@@ -151,6 +169,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
                 (form.folded("Rename", name, "Rename volume", &action!(RenameVolume, "name={}&_then=/volumes", volume.id)))
             }
             @if is_whole && !volume.root && volume.data_disk.is_empty() { (move_form(visit, &volume, &pools)) }
+            @if !volume.root { (revert_form(visit, &volume, &snapshots)) }
             @if is_whole { (changes(visit, &volume)) (super::backups::of_volume(visit, &volume)) }
             @if !is_attached && snapshots.iter().all(|row| row.status() == VolumeStatus::Deleting) {
                 (form::delete(visit, &volume.id, &volume.name, &action!(DeleteVolume, "name={}&_then=/volumes", volume.id)))
@@ -291,7 +310,7 @@ pub(super) async fn of_machine(visit: &Visit<'_>, vm: &proto::Vm) -> Result<Mark
         @if !vm.volumes.is_empty() || !free.is_empty() { h2 { "Volumes" } }
         @if !vm.volumes.is_empty() {
             (table("volumes", &["Name", "Status", ">Size", "Storage pool"], rows))
-            p.faint { "Volumes are billed apart from the machine. Of them only a root disk is in its backups." }
+            p.faint { "Volumes are billed apart from the machine. Its backups have them, unless they are excluded." }
         }
         @if !free.is_empty() {
             (form.folded("Attach a volume", form.choice("name", "Volume", "", free), "Attach", &action!(AttachVolume, "vm={}&tenant={}", vm.id, vm.tenant)))

@@ -164,10 +164,12 @@ calls! { |it, call|
     DetachVolume => it.change_volume(call, volume::detach).await;
     GrowVolume => it.change_volume(call, volume::grow).await;
     BackUpVolume => it.change_volume(call, volume::back_up).await;
+    BackUpVolumeInFull => it.change_volume(call, volume::back_up_in_full).await;
     DeleteVolume => it.do_change(call, volume::delete).await;
     RetireVolume => it.do_change(call, volume::retire).await;
     RenameVolume => it.change_volume(call, volume::rename).await;
     MoveVolume => it.change_volume(call, volume::move_to_pool).await;
+    RevertVolume => it.change_volume(call, volume::revert).await;
     GetStoragePoolDaemons => it.pool_daemons(call).await;
     FetchCephKeys => it.ceph_keys_fetch(call).await;
     SetVolume => it.change_volume(call, volume::set).await;

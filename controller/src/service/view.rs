@@ -166,7 +166,8 @@ pub(crate) fn image_name(state: &State, id: model::ImageId, tenant: model::Tenan
 
 pub(crate) fn image(state: &State, image: &Image) -> proto::Image {
     let (there, lost) = health::copies(state, image);
-    let chain: Vec<&Image> = state.chain(image).filter(|_| image.backup.is_some()).collect();
+    let chain: Vec<&Image> =
+        state.chain(image).filter(|_| image.backup.is_some() || image.of_volume.is_some()).collect();
     let machine = image.backup.and_then(|of| state.vms().get(&of.vm)).filter(|vm| model::Owned::is_there(*vm));
     let safety = state.safety(image);
     let volume = image.of_volume.and_then(|of| state.volumes().get(&of.volume));

@@ -102,6 +102,10 @@ pub struct DesiredJob {
     pub task: Task,
     /// The exported file is compressed.
     pub compress: bool,
+    /// The export is a backup that a later one may stand on.
+    pub is_chained: bool,
+    /// The backup that the export may be an increment of. The host may always make a full one instead.
+    pub parent: Option<crate::Digest>,
 }
 
 impl DesiredJob {

@@ -90,6 +90,8 @@ impl State {
         let epoch = job.placement?.epoch;
         let deletion = DesiredJob {
             compress: false,
+            is_chained: false,
+            parent: None,
             id: job.id,
             epoch,
             pool: job.pool,
@@ -118,7 +120,10 @@ impl State {
         let makes_file = job.pool.is_local() && job.work == Work::Create;
         let is_here = |vm: &&Vm| vm.placement.is_some_and(|placement| placement.node == node.id);
         let vm = volume.vm().filter(|_| !matches!(job.work, Work::Create | Work::Fence(_)));
+        let is_chained = job.work == Work::BackUp && volume.moves_to.is_none() && self.knows(crate::level::INCREMENTS);
         Some(DesiredJob {
+            is_chained,
+            parent: self.next_volume_parent(volume, node.id).filter(|_| is_chained).map(|image| image.digest),
             compress: job.work == Work::BackUp && self.compresses_backups(),
             file_epoch: if makes_file { epoch } else { volume.file.map_or(0, |file| file.epoch) },
             vm: vm.and_then(|id| self.vms.get(&id)).filter(is_here).map(|vm| vm.id),

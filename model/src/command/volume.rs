@@ -56,9 +56,10 @@ pub enum VolumeCommand {
     DeleteSnapshot {
         snapshot: VolumeSnapshotId,
     },
-    /// Copy the volume into an image.
+    /// Copy the volume into an image. Without `full` that may be an increment.
     BackUp {
         volume: VolumeId,
+        full: bool,
     },
     Delete {
         volume: VolumeId,
@@ -96,6 +97,11 @@ pub enum VolumeCommand {
     Move {
         volume: VolumeId,
         pool: StoragePoolId,
+    },
+    /// Replace a volume that no guest has open by a copy of one of its snapshots.
+    Revert {
+        volume: VolumeId,
+        snapshot: VolumeSnapshotId,
     },
 }
 

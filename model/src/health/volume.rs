@@ -167,7 +167,10 @@ fn of_work(state: &State, volume: &Volume) -> Health {
     };
     let work = if job.work == Work::Create && volume.file.is_some() { &Work::Pack } else { &job.work };
     let serves = volume.stage == Stage::Ready && !matches!(work, Work::Create | Work::Pack | Work::Fence(_));
-    let health = Health::new(if serves { Grade::Ok } else { Grade::Changing }, format!("it is being {work}"));
+    let worker = job.placement.and_then(|at| state.nodes().get(&at.node)).zip(job.placed_at);
+    let by = worker.map(|(node, at)| format!(" by {} since {}", node.name, crate::moment::moment_text(at.0)));
+    let grade = if serves { Grade::Ok } else { Grade::Changing };
+    let health = Health::new(grade, format!("it is being {work}{}", by.unwrap_or_default()));
     let Some(why) = hindrance(state, job) else { return health };
     let stuck = Health::new(Grade::Degraded, &why).remedy("It goes on by itself when the cause is removed.");
     // A lost node and a pool that nobody reaches have alerts of their own.

@@ -67,6 +67,11 @@ impl Image {
         self.backup.is_some_and(|of| of.snapshot)
     }
 
+    /// Returns the backup that an increment stands on.
+    pub fn parent(&self) -> Option<ImageId> {
+        self.backup.and_then(|of| of.parent).or(self.of_volume.and_then(|of| of.parent))
+    }
+
     /// Describes the volumes that come back from a machine's backup.
     pub(crate) fn restored_volumes(&self) -> Vec<NewVolume> {
         let had = self.spec.iter().flat_map(|origin| &origin.rest).flat_map(|rest| &rest.spec.launch.volumes);

@@ -62,6 +62,8 @@ pub struct StorageJob {
     pub retry_at: Option<Timestamp>,
     /// The last failure.
     pub reason: Reason,
+    /// When it was last given to a host; `None` below feature level 4.
+    pub placed_at: Option<Timestamp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -63,8 +63,10 @@ pub struct Volume {
     pub disk_number: u64,
     /// The pool that it moves to when its backup is made.
     pub moves_to: Option<StoragePoolId>,
-    /// The volume that has taken its place in a move.
+    /// The volume that has taken its place in a move or a revert.
     pub successor: Option<VolumeId>,
+    /// The backup that is asked for must be a full one.
+    pub backs_up_full: bool,
 }
 
 /// How a volume is backed up.
@@ -264,6 +266,8 @@ pub struct VolumeCopy {
     pub consistency: Consistency,
     /// The snapshot that the image belongs to; `None` for a backup.
     pub snapshot: Option<VolumeSnapshotId>,
+    /// The volume's backup that this increment stands on.
+    pub parent: Option<ImageId>,
 }
 
 /// The pool and the volumes of a new machine.

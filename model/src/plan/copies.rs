@@ -79,7 +79,7 @@ fn has_source(state: &State, image: &Image) -> bool {
 }
 
 fn add_copy(state: &State, telemetry: &Telemetry, now: Timestamp, image: &Image) -> Option<Command> {
-    let parent = image.backup.and_then(|of| state.images().get(&of.parent?));
+    let parent = image.parent().and_then(|id| state.images().get(&id));
     let rank = |node: &Node| {
         let beside = parent.is_none_or(|parent| parent.keepers().any(|keeper| keeper == node.id));
         let rank = |first| Some((first, beside, free_disk(telemetry, node), Reverse(node.id)));

@@ -125,8 +125,8 @@ impl State {
         self.index.shared_images.remove(&id);
         if let Some(of) = row.backup {
             forget(&mut self.index.backups_by_vm, of.vm, id);
-            of.parent.iter().for_each(|parent| forget(&mut self.index.increments, *parent, id));
         }
+        row.parent().into_iter().for_each(|parent| forget(&mut self.index.increments, parent, id));
         self.index.note_volume_backup(row, false);
         self.index.give_back_image_bytes(row.tenant, row.counted_bytes());
         self.index.settle_usage(row.tenant);
@@ -147,7 +147,7 @@ impl State {
             next.and_then(|id| self.images.get(&id)).filter(|it| it.hidden && !self.is_stood_upon(it.id))
         {
             let (id, nodes) = (image.id, image.keepers().collect::<Vec<NodeId>>());
-            next = image.backup.and_then(|of| of.parent);
+            next = image.parent();
             self.remove_image(id);
             nodes.into_iter().for_each(|node| self.renumber_node(node));
         }

@@ -290,13 +290,11 @@ impl Index {
     pub(super) fn add_image(&mut self, row: &Image) {
         self.add_name(row);
         self.images_by_digest.entry(row.digest).or_default().insert(row.id);
-        if let Some(of) = row.backup {
-            if !row.hidden {
-                self.backups_by_vm.entry(of.vm).or_default().insert(row.id);
-            }
-            if let Some(parent) = of.parent {
-                self.increments.entry(parent).or_default().insert(row.id);
-            }
+        if let Some(of) = row.backup.filter(|_| !row.hidden) {
+            self.backups_by_vm.entry(of.vm).or_default().insert(row.id);
+        }
+        if let Some(parent) = row.parent() {
+            self.increments.entry(parent).or_default().insert(row.id);
         }
         for node in row.replicas.keys() {
             self.images_by_node.entry(*node).or_default().insert(row.id);

@@ -27,6 +27,7 @@ pub fn name(command: &VolumeCommand) -> &'static str {
         V::SetEndsWithVm { .. } => "volume.set-ends-with-vm",
         V::Rename { .. } => "volume.rename",
         V::Move { .. } => "volume.move",
+        V::Revert { .. } => "volume.revert",
         V::SetBackups { .. } => "volume.set-backups",
     }
 }
@@ -65,7 +66,7 @@ pub fn commands() -> Vec<Command> {
         V::Grow { volume, bytes: 2 * GIB },
         V::Snapshot { volume, name: name() },
         V::DeleteSnapshot { snapshot: VolumeSnapshotId(2) },
-        V::BackUp { volume },
+        V::BackUp { volume, full: false },
         V::Delete { volume },
         V::PlaceJob { job: JobId::File(volume, 4), node },
         V::Expire { volume },

@@ -78,6 +78,7 @@ pub fn normalised(state: &State, mut assignment: Assignment) -> Assignment {
         image.sources.sort();
         image.parents.iter_mut().for_each(|parent| parent.sources.sort());
     }
+    assignment.storage.jobs.iter_mut().for_each(|job| job.parent = None);
     for desired in &mut assignment.vms {
         // The parent is only a hint. A host that uses an outdated parent learns that when it reports.
         desired.backup.iter_mut().for_each(|backup| backup.parent = None);

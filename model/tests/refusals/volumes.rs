@@ -66,7 +66,9 @@ pub fn make(reference: Reference, cloud: &mut Cloud) -> Option<(Command, &'stati
         R::SnapshotImage => (vec![db, snapshot], None, of_image, "snapshot 'before'"),
         R::Attachment => (vec![db], Some(attach), of_volume, "machine 'web'"),
         R::Snapshot => (vec![db, snapshot], None, of_volume, "snapshot 'before'"),
-        R::VolumeBackup => (vec![db, Command::Volume(V::BackUp { volume: VOLUME })], None, of_volume, "backup-vol-1-2"),
+        R::VolumeBackup => {
+            (vec![db, Command::Volume(V::BackUp { volume: VOLUME, full: false })], None, of_volume, "backup-vol-1-2")
+        }
         R::VolumeOrigin => {
             let (copy, deletion) =
                 (local("copy", VolumeSource::Snapshot(SNAPSHOT)), V::DeleteSnapshot { snapshot: SNAPSHOT });

@@ -33,7 +33,7 @@ pub fn picture(state: &State) -> Picture {
         };
         let replicas: Vec<String> = image.replicas.iter().map(kept).collect();
         let mut line = format!("{} {} of {}: {}", image.id, image.name, image.wanted_replicas, replicas.join(", "));
-        if let Some(parent) = image.backup.and_then(|of| of.parent) {
+        if let Some(parent) = image.parent() {
             line += &format!("; stands on {parent}");
         }
         line.extend(image.hidden.then_some("; hidden"));

@@ -174,28 +174,20 @@ async fn back_up(
         job.keep_reserve(&host.images, assignment.node).map_err(|why| fault(FaultKind::Transient, why))?;
         let extent = desired.backup.map(|backup| backup.extent).unwrap_or_default();
         let at_millis = clock::boottime_millis();
-        // Makes a full backup if this host has no undamaged parent.
-        let in_bucket = |digest| host.bucket.as_ref().is_some_and(|bucket| bucket.size_of(digest).is_some());
-        let parent = parent.filter(|digest| in_bucket(*digest) || host.images.verified(*digest).is_ok());
-        let parent = parent.map(|digest| Parent { digest });
+        let is_in_ceph = desired.root_volume().is_some();
+        let parent =
+            parent.filter(|it| may_stand_on(host, assignment, *it, is_in_ceph)).map(|digest| Parent { digest });
         // A volume that is on its way to the guest, or from it, is no part of the machine at this moment.
         let is_there = |it: &&model::DesiredVolume| {
             it.state == model::AttachState::Attached && (it.file_epoch != 0 || !it.pool.is_local())
         };
-        let mut copied: Vec<_> = desired.volumes_to_copy().filter(is_there).collect();
-        let backup = if copied.is_empty() {
-            volumes.back_up(vm, desired.root_volume(), &desired.disks, extent, parent.as_ref(), &job)?
-        } else {
-            copied.extend(desired.root_volume());
-            volumes.back_up_whole(vm, &copied, &desired.disks, &host.pools.local, &job)?
-        };
+        let copied: Vec<_> = desired.volumes_to_copy().filter(is_there).chain(desired.root_volume()).collect();
+        let backup = volumes.back_up(vm, &copied, &desired.disks, extent, parent.as_ref(), &job)?;
         if backup.parent.is_none() && desired.backup.is_some_and(|it| it.compress) {
             compression::compress(&backup.file, &backup.parts, &host.pools.local, &job);
         }
         let held = host.images.adopt(&backup.file).map_err(|error| fault(FaultKind::Transient, error))?;
-        if copied.is_empty()
-            && let Err(failed) = volumes.backed_up(vm, held.digest)
-        {
+        if let Err(failed) = volumes.backed_up(vm, &backup, held.digest) {
             tracing::warn!(%vm, error = failed.reason, "the next backup of it will be a full one");
         }
         let made = BackupMade {
@@ -210,6 +202,14 @@ async fn back_up(
         Ok(Done::Copied { made, at_millis })
     });
     copied.await
+}
+
+/// Returns false if this host's copy of the parent is damaged or gone. A chain in Ceph may have begun on another host, and this one
+/// fetches it afterwards.
+pub fn may_stand_on(host: &Host, assignment: &Assignment, parent: Digest, is_in_ceph: bool) -> bool {
+    (is_in_ceph && assignment.images.iter().all(|image| image.digest != parent))
+        || host.bucket.as_ref().is_some_and(|bucket| bucket.size_of(parent).is_some())
+        || host.images.verified(parent).is_ok()
 }
 
 /// Boots the machine of a backup as it would be restored, but without networks and SSH keys.

@@ -35,7 +35,8 @@ pub fn with_media(host: &Host, desired: &DesiredVm, mut spec: GuestSpec) -> Outc
         *disc = desired.cdrom(drive).map(|image| base(host, image)).transpose()?;
     }
     for (number, image) in &desired.disk_images {
-        spec.media.disk_images.push((*number, base(host, image)?, image.format));
+        let parents = image.parents.iter().map(|parent| parent.digest).collect();
+        spec.media.disk_images.push((*number, base(host, image)?, image.format, parents));
     }
     Ok(spec)
 }

@@ -4,7 +4,7 @@
 //! quorum gives a Ceph job to another host once this host's lease has ended, so such a job ends with the lease. Deliberately not
 //! here: when a job may run (`model::steps`), and what follows from its outcome.
 
-use std::{path::Path, pin::pin, sync::Arc, thread, time::Duration};
+use std::{path::PathBuf, pin::pin, sync::Arc, thread, time::Duration};
 
 use model::{
     Assignment, ClientAddress, Consistency, DesiredImage, Digest, JobId, VolumeId,
@@ -17,25 +17,28 @@ use model::{
 use tokio::time::sleep;
 
 use super::{
-    act::{base, cut_short, fault},
+    act::{base, cut_short, fault, may_stand_on},
     volumes::{must_have_lease, with_volumes},
 };
 use crate::{
     host::Host,
     host_pools::on_own_thread,
     hypervisor::{
+        Backup,
         job::Job,
         volumes::{Outcome, Volumes, disk_in, variables_in},
     },
-    pool::{BASE_SNAPSHOT, Content, Exported, Pool, Snapshot, Source, local::Local},
+    pool::{
+        BASE_SNAPSHOT, Content, Exported, Pool, Since, Snapshot, Source,
+        chain::Chain,
+        local::{Local, increment},
+    },
 };
 
 /// Interval at which a job learns that the lease was renewed. It is a small part of a lease.
 const GLANCE: Duration = Duration::from_millis(200);
 /// Begins the names of the snapshots that exports are made of. The job's epoch follows.
 const EXPORTS: &str = "export-";
-/// Time for deleting the snapshot of an export. Ceph frees its space later.
-const TIDY_LIMIT: Duration = Duration::from_secs(60);
 
 /// Runs the job. One that was cancelled, or has no lease to begin with, fails as `NotNow`. One that has ended with the lease is not
 /// begun again on this host's own word: the quorum may have given it to another, and deleted its volume since.
@@ -53,6 +56,8 @@ pub async fn run(host: Arc<Host>, assignment: Arc<Assignment>, job: DesiredJob, 
     let (worker, working) = (host.clone(), work.clone());
     let mut ended = pin!(on_own_thread(move || {
         thread::sleep(worker.pools.job_delay);
+        let parent = job.parent.filter(|it| may_stand_on(&worker, &assignment, *it, !job.pool.is_local()));
+        let job = DesiredJob { parent, ..job };
         let outcome = with_volumes(&worker, &assignment, |volumes| Run::new(&worker, volumes, &job, &working)?.all());
         thread::sleep(worker.pools.job_delay);
         outcome
@@ -217,46 +222,60 @@ impl<'a> Run<'a> {
     fn export(&self) -> Outcome<BackupMade> {
         let (local, workplace) = (&self.host.pools.local, self.host.pools.local.workplace()?);
         let to = workplace.folder.join("export.qcow2");
-        let by_guest = self.job.vm.filter(|_| self.job.pool.is_local());
-        let by_guest = by_guest.map(|vm| self.volumes.export(vm, self.volume()?, self.work)).transpose()?.flatten();
-        let (file, virtual_bytes, consistency) = match by_guest {
-            Some(copy) => (copy.file, copy.virtual_bytes, copy.consistency),
-            None if self.job.pool.is_local() => {
-                let virtual_bytes = local.copy(&self.image, &to, self.work)?.virtual_bytes;
-                (to, virtual_bytes, Consistency::Off)
+        let store = |(file, exported, consistency): (PathBuf, Exported, Consistency)| {
+            let Exported { virtual_bytes, parent, .. } = exported;
+            if self.job.compress && parent.is_none() {
+                crate::hypervisor::compression::compress(&file, &Default::default(), local, self.work);
             }
-            None => {
-                let (exported, consistency) = self.export_snapshot(&to)?;
-                (to, exported.virtual_bytes, consistency)
-            }
+            let held = self.host.images.adopt(&file).map_err(|error| fault(FaultKind::Transient, error))?;
+            let (digest, size_bytes, parts) = (held.digest, held.size_bytes, Default::default());
+            Ok(BackupMade { digest, size_bytes, virtual_bytes, age_millis: 0, consistency, parent, parts })
         };
-        if self.job.compress {
-            crate::hypervisor::compression::compress(&file, &Default::default(), local, self.work);
+        if self.job.pool.is_local() {
+            return store(self.export_file(to)?);
         }
-        let held = self.host.images.adopt(&file).map_err(|error| fault(FaultKind::Transient, error))?;
-        let (digest, size_bytes, parts) = (held.digest, held.size_bytes, Default::default());
-        Ok(BackupMade { digest, size_bytes, virtual_bytes, age_millis: 0, consistency, parent: None, parts })
-    }
-
-    fn export_snapshot(&self, to: &Path) -> Outcome<(Exported, Consistency)> {
+        let (chain, name) =
+            (Chain { pool: self.pool, image: &self.image, prefix: EXPORTS }, format!("{EXPORTS}{}", self.job.epoch));
         // The snapshot of a later epoch belongs to the host that has the job now.
-        let is_left_over = |name: &&String| {
-            name.strip_prefix(EXPORTS)
-                .and_then(|epoch| epoch.parse::<u64>().ok())
-                .is_some_and(|it| it <= self.job.epoch)
-        };
-        for name in self.snapshots()?.iter().filter(is_left_over) {
+        let is_left_over = |name: &&String| chain.number_of(name).is_some_and(|it| it <= self.job.epoch.into());
+        for name in chain.snapshots()?.iter().filter(is_left_over) {
             self.pool.delete_snapshot(self.at(name), self.work)?;
         }
-        let name = format!("{EXPORTS}{}", self.job.epoch);
-        let export = |consistency| Ok((self.pool.export(self.at(&name), None, to, self.work)?, consistency));
-        let exported = self.take(&name).and_then(export);
-        // Without a lease the guard may have stopped the guest, and deleting a snapshot would break its lock.
-        let tidy = |()| Ok(self.pool.delete_snapshot(self.at(&name), &Job::new(TIDY_LIMIT))?);
+        let start = self.job.parent.map(|parent| (chain.name_for(parent), parent));
+        let since = start.as_ref().map(|(snapshot, parent)| Since { snapshot, parent: *parent });
+        let made = self.take(&name).and_then(|consistency| {
+            let exported = self.pool.export(self.at(&name), since, &to, self.work)?;
+            store((to, exported, consistency))
+        });
+        // Without a lease the guard may have stopped the guest, and changing a snapshot would break its lock.
+        let tidy = |()| match made.as_ref().ok().filter(|_| self.job.is_chained) {
+            Some(made) => Ok(chain.keep(&name, made.digest)?),
+            None => Ok(chain.delete(&name)?),
+        };
         if let Err(Fault { reason, .. }) = must_have_lease(self.host).and_then(tidy) {
             tracing::warn!(image = self.image, reason, "the snapshot of an export stays until the next export");
         }
-        exported
+        made
+    }
+
+    /// Copies a local volume. Returns the file, which is another than `to` if a guest has made it.
+    fn export_file(&self, to: PathBuf) -> Outcome<(PathBuf, Exported, Consistency)> {
+        let by_guest = self.job.vm.map(|vm| self.volumes.export(vm, self.volume()?, self.work)).transpose()?.flatten();
+        let (file, whole, consistency) = match by_guest {
+            Some(Backup { file, size_bytes, virtual_bytes, consistency, .. }) => {
+                (file, Exported { size_bytes, virtual_bytes, parent: None }, consistency)
+            }
+            None => {
+                let whole = self.host.pools.local.copy(&self.image, &to, self.work)?;
+                (to, whole, Consistency::Off)
+            }
+        };
+        let is_reduced = |parent: &Digest| {
+            let reduced = increment::reduce(&file, *parent, &self.host.images, self.work);
+            reduced.inspect_err(|error| tracing::info!(image = self.image, %error, "a backup stays a full one")).is_ok()
+        };
+        let parent = self.job.parent.filter(is_reduced);
+        Ok((file, Exported { parent, ..whole }, consistency))
     }
 
     /// Ceph's monitors commit about once a second, so the clients are fenced side by side.

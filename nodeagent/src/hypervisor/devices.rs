@@ -19,8 +19,8 @@ pub struct Media {
     pub cdroms: [Option<PathBuf>; DRIVES],
     /// Empty: the disk, then the CD drives.
     pub boot_order: Vec<BootDevice>,
-    /// What new data disks are filled with, by their numbers.
-    pub disk_images: Vec<(u64, PathBuf, ImageFormat)>,
+    /// What new data disks are filled with, by their numbers: an image, and the backups that it stands on.
+    pub disk_images: Vec<(u64, PathBuf, ImageFormat, Vec<Digest>)>,
 }
 
 /// What a guest that is on has now.

@@ -213,16 +213,13 @@ pub fn copy_xml(targets: &[&str], files: &[PathBuf], since: Option<&str>) -> Str
     })
 }
 
-/// Makes libvirt track what is written to the guest's first `count` disks from here on.
-pub fn checkpoint_xml(name: &str, count: usize) -> String {
+/// Makes libvirt track what is written to the disks with these target names from here on.
+pub fn checkpoint_xml(name: &str, targets: &[&str]) -> String {
     document(|w| {
         element(w, "domaincheckpoint", &[], |w| {
             text(w, "name", &[], name)?;
             element(w, "disks", &[], |w| {
-                DISKS
-                    .iter()
-                    .take(count)
-                    .try_for_each(|disk| leaf(w, "disk", &[("name", disk), ("checkpoint", "bitmap")]))?;
+                targets.iter().try_for_each(|disk| leaf(w, "disk", &[("name", disk), ("checkpoint", "bitmap")]))?;
                 leaf(w, "disk", &[("name", SEED), ("checkpoint", "no")])
             })
         })

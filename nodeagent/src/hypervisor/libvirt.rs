@@ -94,7 +94,7 @@ pub struct Libvirt {
     freezer: freeze::Freezer,
     /// Guests that this process is starting warm.
     waking: Mutex<BTreeSet<VmId>>,
-    /// Guests that are paused while their memory is saved, each with the power state to report meanwhile.
+    /// Guests that are paused for a copy of their memory or disks, each with the power state to report meanwhile.
     saving: Mutex<BTreeMap<VmId, GuestPower>>,
     /// Guests whose file systems this process is freezing or thawing.
     freezing: Mutex<BTreeSet<VmId>>,

@@ -16,7 +16,7 @@ use std::{
 };
 
 use model::{
-    AttachState, Consistency, DataDisk, DesiredVolume, StoragePoolId, VmId, VolumeAttachment, VolumeId,
+    AttachState, Consistency, DataDisk, DesiredVolume, Digest, StoragePoolId, VmId, VolumeAttachment, VolumeId,
     steps::{Fault, FaultKind},
 };
 
@@ -38,7 +38,7 @@ mod whole;
 
 pub use scan::{arrived, may_be_guest, scan, stock};
 pub use variables::variables_in;
-pub use whole::disk_in;
+pub use whole::{Marks, disk_in};
 
 /// A volume as a guest opens it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,9 +63,34 @@ impl GuestVolume {
 pub struct DiskCopy {
     /// A volume that the guest has open; `None` for its own root disk.
     pub volume: Option<VolumeId>,
-    pub bytes: u64,
-    /// The new standalone qcow2 file.
+    /// The new qcow2 file.
     pub to: PathBuf,
+}
+
+/// The backup that an increment is to stand on.
+#[derive(Clone, Copy)]
+pub struct Link {
+    /// What `Hypervisor::backed_up` was told of it.
+    pub key: Digest,
+    pub parent: Digest,
+}
+
+/// How a guest's local disks are copied.
+pub struct CopyPlan<'a> {
+    /// Gets the data disks, each as `NAME.qcow2`.
+    pub folder: &'a Path,
+    pub more: &'a [DiskCopy],
+    pub since: Option<Link>,
+    /// The guest is paused for the moment, because other disks are copied from it too.
+    pub pauses: bool,
+}
+
+pub struct Copied {
+    pub consistency: Consistency,
+    /// The data disks, which may be none.
+    pub disks: Vec<DataDisk>,
+    /// Each copy names the parent as its backing file. Otherwise each stands alone.
+    pub is_increment: bool,
 }
 
 /// What a hypervisor does with volumes. Only [`Volumes`] calls it. No call speaks to a pool.
@@ -101,16 +126,9 @@ pub trait GuestVolumes {
     fn while_frozen(&self, vm: VmId, moment: &mut dyn FnMut()) -> Result<Consistency>;
     /// Copies an open local volume, as it is at one moment, to the new standalone qcow2 file `to`.
     fn copy_volume(&self, vm: VmId, volume: VolumeId, to: &Path, job: &Job) -> Result<Consistency>;
-    /// Copies the data disks whole into the folder `to`, each as `NAME.qcow2`, and `more` with them. Calls `moment` once, at the
-    /// one time that all copies show. Returns the data disks, which may be none.
-    fn copy_data_disks(
-        &self,
-        vm: VmId,
-        to: &Path,
-        more: &[DiskCopy],
-        moment: &mut dyn FnMut(),
-        job: &Job,
-    ) -> Result<(Consistency, Vec<DataDisk>)>;
+    /// Copies the data disks and `plan.more`, and tracks their writes from then on. Calls `moment` once, at the one time that all
+    /// copies show.
+    fn copy_disks(&self, vm: VmId, plan: &CopyPlan, moment: &mut dyn FnMut(), job: &Job) -> Result<Copied>;
 }
 
 /// The pools of an assignment, and the pool `local`.

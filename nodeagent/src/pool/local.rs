@@ -26,6 +26,7 @@ use crate::{confinement::User, error, job::Job, qcow2};
 pub use workplace::Workplace;
 use workplace::Workplaces;
 
+pub mod increment;
 mod qemu_img;
 pub(crate) mod simulated;
 #[cfg(test)]
@@ -96,25 +97,6 @@ impl Local {
     /// When it cannot be made.
     pub fn workplace(&self) -> Result<Workplace<'_>> {
         self.workplaces.take()
-    }
-
-    /// Copies an image that no guest has open to the new standalone qcow2 file `to`, which is removed after an error.
-    ///
-    /// # Errors
-    /// `Invalid` if the image names another file.
-    pub fn copy(&self, image: &str, to: &Path, job: &Job) -> Result<Exported> {
-        let (file, bytes) = self.vetted(image)?;
-        check_job(job)?;
-        make_empty(to)?;
-        let copy = || {
-            match self.is_simulated {
-                true => simulated::copy(&file, to).map_err(failed("copy", &file))?,
-                false => qemu_img::copy(&file, to, self.workplace()?.user()?, job)?,
-            }
-            let size_bytes = seal(to)?;
-            Ok(Exported { size_bytes, virtual_bytes: bytes, parent: None })
-        };
-        copy().inspect_err(|_| drop(remove(to)))
     }
 
     /// Returns false if this pool's files are simulated.
@@ -249,6 +231,10 @@ impl Pool for Local {
         Err(lacks("snapshots"))
     }
 
+    fn rename_snapshot(&self, _snapshot: Snapshot, _name: &str) -> Result<()> {
+        Err(lacks("snapshots"))
+    }
+
     fn delete_snapshot(&self, snapshot: Snapshot, _job: &Job) -> Result<()> {
         snapshot.check()
     }
@@ -276,6 +262,21 @@ impl Pool for Local {
 
     fn export(&self, _snapshot: Snapshot, _since: Option<Since>, _to: &Path, _job: &Job) -> Result<Exported> {
         Err(lacks("snapshots"))
+    }
+
+    fn copy(&self, image: &str, to: &Path, job: &Job) -> Result<Exported> {
+        let (file, bytes) = self.vetted(image)?;
+        check_job(job)?;
+        make_empty(to)?;
+        let copy = || {
+            match self.is_simulated {
+                true => simulated::copy(&file, to).map_err(failed("copy", &file))?,
+                false => qemu_img::copy(&file, to, self.workplace()?.user()?, job)?,
+            }
+            let size_bytes = seal(to)?;
+            Ok(Exported { size_bytes, virtual_bytes: bytes, parent: None })
+        };
+        copy().inspect_err(|_| drop(remove(to)))
     }
 
     fn read_small(&self, _image: &str) -> Result<Option<Vec<u8>>> {

@@ -178,6 +178,11 @@ impl Pool for Rbd {
         image::snapshot(&Session::begin(self, None)?, snapshot)
     }
 
+    fn rename_snapshot(&self, snapshot: Snapshot, name: &str) -> Result<()> {
+        snapshot.check().and(check_name(name))?;
+        image::rename_snapshot(&Session::begin(self, None)?, snapshot, name)
+    }
+
     fn delete_snapshot(&self, snapshot: Snapshot, job: &Job) -> Result<()> {
         snapshot.check()?;
         image::delete_snapshot(&Session::begin(self, Some(job))?, snapshot)

@@ -199,6 +199,19 @@ impl Pool for SimulatedPool {
         })
     }
 
+    fn rename_snapshot(&self, snapshot: Snapshot, name: &str) -> Result<()> {
+        snapshot.check().and(check_name(name))?;
+        self.change(snapshot.image, |state, mut image| {
+            state.snapshot(snapshot)?;
+            if state.snapshot(Snapshot { name, ..snapshot }).is_ok() {
+                return Err(PoolError::Failed(format!("the image {} has a snapshot {name}", snapshot.image)));
+            }
+            let all = image.iter_mut().flat_map(|image| &mut image.snapshots);
+            all.filter(|(old, _)| old == snapshot.name).for_each(|(old, _)| *old = name.into());
+            Ok(image)
+        })
+    }
+
     fn delete_snapshot(&self, snapshot: Snapshot, job: &Job) -> Result<()> {
         snapshot.check().and(check_job(job))?;
         self.change(snapshot.image, |state, mut image| {

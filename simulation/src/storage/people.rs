@@ -40,7 +40,7 @@ pub fn choose(cloud: &mut Cloud) -> Option<Command> {
             let snapshots = state.volume_snapshots().values().filter(|row| row.clone.is_none());
             VolumeCommand::DeleteSnapshot { snapshot: dice.pick(&snapshots.map(|row| row.id).collect::<Vec<_>>())? }
         }
-        29 => VolumeCommand::BackUp { volume: volume(state, dice, is_ready)? },
+        29 => VolumeCommand::BackUp { volume: volume(state, dice, is_ready)?, full: false },
         30..=34 => {
             let Some(vm) = machine(state, dice, |vm| vm.status() == Status::Stopped) else {
                 let vm = machine(state, dice, |vm| vm.status() == Status::Running)?;

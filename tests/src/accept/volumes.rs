@@ -20,6 +20,7 @@ use super::{Line, Seen};
 
 pub mod bill;
 mod data_disks;
+mod increments;
 mod inside;
 mod kills;
 mod outage;
@@ -61,6 +62,7 @@ pub fn lines() -> Vec<Line> {
     ];
     lines.extend(seen_by_guests());
     lines.extend([
+        shared!("A backup with an empty volume of 1 TiB, beside 1 GiB", "at most 2 times", increments::empty_volume),
         shared!("Live migration with a volume of 10 GiB, beside 100 MiB", "at most 1.2 times", sizes::migration),
         shared!(
             "200 detaches, each repeated until it is refused",
@@ -97,6 +99,11 @@ pub fn seen_by_guests() -> Vec<Line> {
             "A backup of a guest that counts on its root disk and two volumes, restored after all is deleted",
             "all three are of one moment",
             whole::one_moment
+        ),
+        shared!(
+            "Increments with two volumes, through a detach, a migration, a resize, a revert and a stop",
+            "each backup has the guest's bytes; an increment is at most 1.5 times the change",
+            increments::two_volumes
         ),
         shared!("vm move-disk, to local and back", "the guest counts on from the same number", inside::move_disk),
         shared!(

@@ -4,7 +4,8 @@ use api::{
     error::ApiError,
     proto::{
         AttachVolumeRequest, CreateVolumeRequest, DetachVolumeRequest, GrowVolumeRequest, Image, ListVolumesReply,
-        ListVolumesRequest, MoveVolumeRequest, NamedRef, RenameVolumeRequest, SetVolumeRequest, Volume,
+        ListVolumesRequest, MoveVolumeRequest, NamedRef, RenameVolumeRequest, RevertVolumeRequest, SetVolumeRequest,
+        Volume,
     },
 };
 use clap::{Args, Subcommand};
@@ -99,9 +100,26 @@ pub enum VolumeCommand {
     Snapshot(snapshot::SnapshotCommand),
     /// Copies a volume into an image, which outlasts the volume and its pool; 'volume create --from-image' restores it
     ///
-    /// A wait ends when the backup has a copy on a second node, or says why it has none.
+    /// It is an increment where possible. A wait ends when the backup has a copy on a second node, or says why it has none.
     #[command(after_help = "Example:\n  trefoil volume backup db --wait")]
-    Backup(Change),
+    Backup {
+        #[command(flatten)]
+        change: Change,
+        /// Make a full backup, which needs no earlier one
+        #[arg(long)]
+        full: bool,
+    },
+    /// Rolls a volume back to one of its snapshots; it must be detached, or its machine stopped
+    ///
+    /// What was written since is lost, unless a later snapshot has it. The volume keeps its name, size, labels, backup schedule and
+    /// path in the guest, under a new id. All snapshots stay usable, and the former volume holds its quota until they are deleted.
+    #[command(after_help = "Example:\n  trefoil volume revert db before-upgrade")]
+    Revert {
+        #[command(flatten)]
+        change: Change,
+        /// Name or id of the snapshot
+        snapshot: String,
+    },
     /// Deletes a volume with its data; refused while it is attached or has snapshots. Its backups stay
     #[command(after_help = "Example:\n  trefoil volume delete db")]
     Delete(Change),
@@ -221,7 +239,11 @@ pub async fn run(command: VolumeCommand, context: &Context) -> Result<(), ApiErr
             conclude(&volume, Goal::Grown(size), &wait, context).await
         }
         VolumeCommand::Snapshot(command) => snapshot::run(command, context).await,
-        VolumeCommand::Backup(change) => back_up(change, context).await,
+        VolumeCommand::Backup { change, full } => back_up(change, full, context).await,
+        VolumeCommand::Revert { change: Change { volume: name, wait }, snapshot } => {
+            let volume = change!(context, revert_volume, RevertVolumeRequest { tenant, name, snapshot })?;
+            conclude(&volume, Goal::Made, &wait, context).await
+        }
         VolumeCommand::Delete(change) => delete(change, context).await,
         VolumeCommand::Retire { volume } => {
             change!(context, retire_volume, context.named(volume.clone()))?;
@@ -287,9 +309,9 @@ async fn list(args: ListArgs, context: &Context) -> Result<(), ApiError> {
     context.print(&reply, || table(&reply.volumes).render(None))
 }
 
-async fn back_up(Change { volume: name, wait }: Change, context: &Context) -> Result<(), ApiError> {
+async fn back_up(Change { volume: name, wait }: Change, full: bool, context: &Context) -> Result<(), ApiError> {
     if !wait.wanted(context) {
-        let volume = change!(context, back_up_volume, context.named(name))?;
+        let volume = request_backup(name, full, context).await?;
         let said = format!("a backup of {0} is being made: 'trefoil backup list --volume {0}' shows it", volume.name);
         return context.print(&volume, || said);
     }
@@ -299,12 +321,19 @@ async fn back_up(Change { volume: name, wait }: Change, context: &Context) -> Re
     if before.backing_up {
         unless("failed", until(context, &before.id, Goal::BackedUp, &wait, give_up).await)?;
     }
-    let asked = change!(context, back_up_volume, context.named(name))?;
+    let asked = request_backup(name, full, context).await?;
     let volume = until(context, &asked.id, Goal::BackedUp, &wait, give_up).await?;
     let image = NamedRef { tenant: volume.tenant.clone(), name: volume.newest_backup.clone(), stale: false };
     let copy = until_safe(read!(context, get_image, image)?, give_up, context).await?;
     let said = super::backup::made_text(&volume.name, &copy);
     context.print(&BackedUp { volume, copy }, || said)
+}
+
+async fn request_backup(name: String, full: bool, context: &Context) -> Result<Volume, ApiError> {
+    match full {
+        true => change!(context, back_up_volume_in_full, context.named(name)),
+        false => change!(context, back_up_volume, context.named(name)),
+    }
 }
 
 async fn move_to_pool(

@@ -221,6 +221,7 @@ fn volumes() -> Vec<Row> {
         ("ListVolumes", "vm storage_pool node", Means("no filter")),
         ("ListVolumeSnapshots", "volume", Means("no filter")),
         ("DetachVolume DeleteStoragePool", "force", Means("no")),
+        ("RevertVolume", "snapshot", Required),
         ("GrowVolume", "size_bytes", Required),
         ("CreateVolumeSnapshot", "volume", Required),
         ("CreateStoragePool", "fsid ceph_pool size_bytes", Required),

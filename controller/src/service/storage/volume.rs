@@ -80,7 +80,14 @@ impl Service {
         let (call, asked) = call.split();
         let select = |state: &State, caller: &Caller| {
             let volume = resolve::given(&asked.volume, |volume| id(state, caller, &asked.tenant, volume))?;
-            Ok(move |row: &VolumeSnapshot, _| row.clone.is_none() && volume.is_none_or(|volume| row.volume == volume))
+            // A revert leaves the snapshots with the volume that it has retired.
+            let formers =
+                volume.and_then(|id| state.volumes().get(&id)).into_iter().flat_map(|it| state.former_volumes(it));
+            let retired = formers.filter(|it| it.stage == model::Stage::Deleting).map(|it| it.id);
+            let volumes: Vec<_> = retired.chain(volume).collect();
+            Ok(move |row: &VolumeSnapshot, _| {
+                row.clone.is_none() && (volumes.is_empty() || volumes.contains(&row.volume))
+            })
         };
         let page = call.with(page(&asked.tenant, asked.limit, &asked.after, asked.stale));
         let (volume_snapshots, next, read_at) =
@@ -106,7 +113,7 @@ pub(in crate::service) fn create(
         tenant: resolve::tenant(state, caller, &body.tenant)?.id,
         name: body.name.clone(),
         pool: pool_id(state, &body.storage_pool)?,
-        bytes: body.size_bytes,
+        bytes: body.size_bytes.map(whole_mib),
         source: source(state, caller, body)?,
     }))
 }
@@ -185,11 +192,32 @@ pub(in crate::service) fn grow(
     body: &proto::GrowVolumeRequest,
 ) -> Result<Command, ApiError> {
     let volume = id(state, caller, &body.tenant, &body.name)?;
-    Ok(Command::Volume(VolumeCommand::Grow { volume, bytes: body.size_bytes }))
+    Ok(Command::Volume(VolumeCommand::Grow { volume, bytes: whole_mib(body.size_bytes) }))
 }
 
 pub(in crate::service) fn back_up(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    Ok(Command::Volume(VolumeCommand::BackUp { volume: id(state, caller, &body.tenant, &body.name)? }))
+    Ok(Command::Volume(VolumeCommand::BackUp { volume: id(state, caller, &body.tenant, &body.name)?, full: false }))
+}
+
+pub(in crate::service) fn back_up_in_full(
+    state: &State,
+    caller: &Caller,
+    body: &proto::NamedRef,
+) -> Result<Command, ApiError> {
+    let volume = id(state, caller, &body.tenant, &body.name)?;
+    // Below that level each backup of a volume is a full one.
+    Ok(Command::Volume(VolumeCommand::BackUp { volume, full: state.knows(level::INCREMENTS) }))
+}
+
+pub(in crate::service) fn revert(
+    state: &State,
+    caller: &Caller,
+    body: &proto::RevertVolumeRequest,
+) -> Result<Command, ApiError> {
+    let volume = id(state, caller, &body.tenant, &body.name)?;
+    let snapshot =
+        resolve::volume_snapshot(state, caller, &body.tenant, &body.snapshot).map_err(|it| it.about("snapshot"))?.id;
+    Ok(Command::Volume(VolumeCommand::Revert { volume, snapshot }))
 }
 
 pub(in crate::service) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
@@ -253,6 +281,11 @@ pub(in crate::service) fn of_new_vm(
 
 fn id(state: &State, caller: &Caller, tenant: &str, name: &str) -> Result<VolumeId, ApiError> {
     resolve::id::<Volume>(state, caller, tenant, name)
+}
+
+/// Rounds a size up. One that is far too large stays as it is, and is refused.
+fn whole_mib(bytes: u64) -> u64 {
+    bytes.checked_next_multiple_of(1 << 20).unwrap_or(bytes)
 }
 
 fn pool_id(state: &State, name: &str) -> Result<Option<StoragePoolId>, ApiError> {

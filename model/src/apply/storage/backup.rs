@@ -184,7 +184,7 @@ impl State {
         if !matches!(kind, Some(CopyKind::Clone(_))) {
             self.has_room_for_backup(vm, made.size_bytes, room)?;
         }
-        let parent = made.parent.map(|digest| self.parent_of(vm, digest, made.virtual_bytes)).transpose()?;
+        let parent = made.parent.map(|digest| self.parent_of(self.backups_of(vm.id), digest, made)).transpose()?;
         let parent = parent.map(|image| image.id);
         if kind.is_some() && parent.is_some() {
             return Err(Rejection::Stale("its host made an increment instead of a full copy".into()));

@@ -8,12 +8,14 @@
 
 use std::{collections::BTreeSet, iter};
 
-use crate::{Digest, Image, ImageId, NodeId, Rejection, ReplicaState, State, Vm, setting};
+use crate::{
+    Digest, Image, ImageId, NodeId, Rejection, ReplicaState, State, Vm, Volume, command::BackupMade, level, setting,
+};
 
 impl State {
     /// Iterates over the image, its parent, the parent's parent and so on; the last is a full copy.
     pub fn chain<'a>(&'a self, image: &'a Image) -> impl Iterator<Item = &'a Image> {
-        iter::successors(Some(image), |image| self.images.get(&image.backup?.parent?))
+        iter::successors(Some(image), |image| self.images.get(&image.parent()?))
     }
 
     /// Iterates over the increments whose direct parent is the image.
@@ -21,22 +23,40 @@ impl State {
         self.index.increments.get(&image).into_iter().flatten().filter_map(|id| self.images.get(id))
     }
 
-    /// Returns the parent for the VM's next backup: the newest backup, if the VM's host holds its whole chain and the chain
-    /// may grow and be safe. `None`: the next backup is a full one.
+    /// Returns the parent for the VM's next backup: the newest backup, if its chain may grow. `None`: the next backup is a full one.
     pub(crate) fn next_parent(&self, vm: &Vm) -> Option<&Image> {
         let newest = self.backups_of(vm.id).next_back().filter(|newest| !vm.backups.full && !newest.is_snapshot())?;
         let host = vm.placement?.node;
-        let full_every = match self.schedule_of(vm).full_every {
-            0 => self.setting(setting::BACKUP_FULL_EVERY),
-            every => every.into(),
-        };
-        let may_grow = (self.chain(newest).count() as u64) < full_every;
-        let is_unsafe = self.quorum().level >= crate::level::REFERENCES && self.hangs_on_a_lost_host(newest);
-        // Nothing tracks the writes to a volume.
-        let has_volumes = self.slots_to_copy(vm) != 0
-            || !newest.parts.volumes.is_empty()
-            || self.data_disk_volumes(vm.id).next().is_some();
-        (may_grow && !is_unsafe && !has_volumes && self.holds_chain(host, newest)).then_some(newest)
+        if !self.knows(level::INCREMENTS) {
+            let has_volumes = self.slots_to_copy(vm) != 0
+                || !newest.parts.volumes.is_empty()
+                || self.data_disk_volumes(vm.id).next().is_some();
+            let may_grow = self.may_grow(newest, self.schedule_of(vm).full_every);
+            return (may_grow && !has_volumes && self.holds_chain(host, newest)).then_some(newest);
+        }
+        // Ceph knows what was written, whichever host asks.
+        let is_there = self.holds_chain(host, newest) || (self.root_volume(vm.id).is_some() && self.can_fetch(newest));
+        (is_there && self.may_grow(newest, self.schedule_of(vm).full_every)).then_some(newest)
+    }
+
+    /// Returns the parent for the next backup of the volume alone, which this host makes.
+    pub(crate) fn next_volume_parent(&self, volume: &Volume, host: NodeId) -> Option<&Image> {
+        let is_wanted = self.knows(level::INCREMENTS) && !volume.backs_up_full && volume.moves_to.is_none();
+        let newest = self.backups_of_volume(volume.id).next_back().filter(|_| is_wanted)?;
+        let is_there = self.holds_chain(host, newest) || (!volume.pool.is_local() && self.can_fetch(newest));
+        let full_every = volume.backups.schedule.as_ref().map_or(0, |it| it.full_every);
+        (is_there && newest.virtual_bytes == volume.bytes && self.may_grow(newest, full_every)).then_some(newest)
+    }
+
+    /// Returns whether the backup's chain may have one more increment, and that could be safe. `full_every` 0: as the setting.
+    fn may_grow(&self, backup: &Image, full_every: u32) -> bool {
+        let full_every = if full_every == 0 { self.setting(setting::BACKUP_FULL_EVERY) } else { full_every.into() };
+        let is_unsafe = self.knows(level::REFERENCES) && self.hangs_on_a_lost_host(backup);
+        (self.chain(backup).count() as u64) < full_every && !is_unsafe
+    }
+
+    fn can_fetch(&self, backup: &Image) -> bool {
+        self.chain(backup).all(|link| self.holders_of(link).next().is_some())
     }
 
     /// Returns whether the host has a good copy of the image and of all its parents.
@@ -44,13 +64,23 @@ impl State {
         self.chain(image).all(|link| link.replicas.get(&node) == Some(&ReplicaState::Good))
     }
 
-    /// Finds the VM's backup with this digest, as the parent for a new increment.
-    pub(super) fn parent_of(&self, vm: &Vm, digest: Digest, virtual_bytes: u64) -> Result<&Image, Rejection> {
+    /// Finds the parent of a new increment among the backups of its VM or volume.
+    pub(super) fn parent_of<'a>(
+        &'a self,
+        backups: impl DoubleEndedIterator<Item = &'a Image>,
+        digest: Digest,
+        made: &BackupMade,
+    ) -> Result<&'a Image, Rejection> {
         let stale = |why: &str| Rejection::Stale(why.into());
-        let found = self.backups_of(vm.id).rev().find(|image| image.digest == digest);
+        let found = backups.rev().find(|image| image.digest == digest);
         let parent = found.ok_or_else(|| stale("the backup that it stands on was deleted meanwhile"))?;
-        if parent.virtual_bytes != virtual_bytes {
+        if parent.virtual_bytes != made.virtual_bytes {
             return Err(stale("the disk is of another length than the backup that it stands on"));
+        }
+        if self.knows(level::INCREMENTS)
+            && !made.parts.all_disks().all(|it| parent.parts.all_disks().any(|old| old == it))
+        {
+            return Err(stale("a disk was added or grown since the backup that it stands on"));
         }
         if self.chain(parent).count() as u64 >= setting::MOST_FULL_EVERY {
             return Err(Rejection::Stale(format!("{} has as many increments as a chain may have", parent.name)));

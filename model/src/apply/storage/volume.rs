@@ -21,6 +21,7 @@ mod job;
 mod launch;
 mod name;
 mod pool_move;
+mod revert;
 mod root;
 mod settle;
 mod stock;
@@ -39,12 +40,13 @@ impl State {
             C::Grow { volume, bytes } => self.grow_volume(m, *volume, *bytes),
             C::Snapshot { volume, name } => self.snapshot_volume(m, *volume, name),
             C::DeleteSnapshot { snapshot } => self.delete_snapshot(m, *snapshot),
-            C::BackUp { volume } => self.back_up_volume(m, *volume),
+            C::BackUp { volume, full } => self.back_up_volume(m, *volume, *full),
             C::Delete { volume } | C::Retire { volume } => self.delete_volume(m, *volume),
             C::SetEndsWithVm { volume, ends_with_vm } => self.set_ends_with_vm(m, *volume, *ends_with_vm),
             C::SetBackups { volume, schedule, excluded } => self.set_volume_backups(m, *volume, schedule, *excluded),
             C::Rename { volume, name } => self.rename_volume(m, *volume, name),
             C::Move { volume, pool } => self.move_volume(m, *volume, *pool),
+            C::Revert { volume, snapshot } => self.revert_volume(m, *volume, *snapshot),
             C::PlaceJob { job, node } => self.place_job(m, *job, *node),
             C::Expire { volume } => self.expire_volume(m, *volume),
         }
@@ -288,10 +290,10 @@ impl State {
         self.put_snapshot(row.id, (!row.pool.is_local()).then_some(VolumeSnapshot { stage: Stage::Deleting, ..row }));
     }
 
-    fn back_up_volume(&mut self, m: EntryContext, id: VolumeId) -> Applied {
+    fn back_up_volume(&mut self, m: EntryContext, id: VolumeId, full: bool) -> Applied {
         let row = self.ready_volume(m, id)?;
         self.has_room_for_image(row.tenant, 1)?;
-        self.put_volume(Volume { backs_up: true, ..row.clone() });
+        self.put_volume(Volume { backs_up: true, backs_up_full: full || row.backs_up_full, ..row.clone() });
         Ok(Reply::Volume(id))
     }
 

@@ -12,7 +12,17 @@ const RUN: &str = "run the job of vol-1 epoch 20";
 const DONE: Result<Done, FaultKind> = Ok(Done::Job(JobOutcome::Done));
 
 fn job(volume: u64, pool: StoragePoolId, task: Task) -> DesiredJob {
-    DesiredJob { id: JobId::Volume(VolumeId(volume)), epoch: 20, pool, file_epoch: 0, vm: None, task, compress: false }
+    DesiredJob {
+        id: JobId::Volume(VolumeId(volume)),
+        epoch: 20,
+        pool,
+        file_epoch: 0,
+        vm: None,
+        task,
+        compress: false,
+        is_chained: false,
+        parent: None,
+    }
 }
 
 fn of_guest(volume: u64, pool: StoragePoolId, task: Task) -> DesiredJob {

@@ -87,7 +87,7 @@ impl Story {
             ("volume", "grow") => Command::Volume(V::Grow { volume: volume()?, bytes: bytes.ok_or("to what size?")? }),
             ("volume", "snapshot") => Command::Volume(V::Snapshot { volume: volume()?, name: line.word(3)?.into() }),
             ("volume", "drop") => Command::Volume(V::DeleteSnapshot { snapshot: self.id_of::<VolumeSnapshot>(name)? }),
-            ("volume", "backup") => Command::Volume(V::BackUp { volume: volume()? }),
+            ("volume", "backup") => Command::Volume(V::BackUp { volume: volume()?, full: false }),
             ("volume", "delete") => Command::Volume(V::Delete { volume: volume()? }),
             ("disk", "move") => Command::Vm(VmCommand::MoveDisk { vm: vm()?, pool: self.pool(line.word(3)?)? }),
             ("disk", "grow") => {

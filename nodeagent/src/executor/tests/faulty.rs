@@ -92,6 +92,9 @@ impl Pool for Faulty {
     fn snapshot(&self, snapshot: Snapshot) -> Result<()> {
         self.call(|pool| pool.snapshot(snapshot))
     }
+    fn rename_snapshot(&self, snapshot: Snapshot, name: &str) -> Result<()> {
+        self.call(|pool| pool.rename_snapshot(snapshot, name))
+    }
     fn delete_snapshot(&self, snapshot: Snapshot, job: &Job) -> Result<()> {
         self.call(|pool| pool.delete_snapshot(snapshot, job))
     }

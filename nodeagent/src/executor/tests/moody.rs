@@ -10,9 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use model::{
-    Capacity, Consistency, DataDisk, Digest, Hardware, HypervisorKind, Mac, VmId, VolumeId, telemetry::NodeStatus,
-};
+use model::{Capacity, Consistency, Digest, Hardware, HypervisorKind, Mac, VmId, VolumeId, telemetry::NodeStatus};
 
 use crate::hypervisor::{
     Backup, Guest, GuestNic, GuestPower, GuestSpec, GuestUsage, Hypervisor, HypervisorError, Parent,
@@ -309,15 +307,14 @@ impl GuestVolumes for Moody {
     fn copy_volume(&self, vm: VmId, volume: VolumeId, to: &Path, job: &Job) -> Hyper<Consistency> {
         self.inner.copy_volume(vm, volume, to, job)
     }
-    fn copy_data_disks(
+    fn copy_disks(
         &self,
         vm: VmId,
-        to: &Path,
-        more: &[crate::hypervisor::volumes::DiskCopy],
+        plan: &crate::hypervisor::volumes::CopyPlan,
         moment: &mut dyn FnMut(),
         job: &Job,
-    ) -> Hyper<(Consistency, Vec<DataDisk>)> {
-        self.inner.copy_data_disks(vm, to, more, moment, job)
+    ) -> Hyper<crate::hypervisor::volumes::Copied> {
+        self.inner.copy_disks(vm, plan, moment, job)
     }
 }
 

@@ -81,7 +81,17 @@ impl Site {
 
     pub fn job(&self, pool: StoragePoolId, volume: u64, task: Task) -> DesiredJob {
         let (id, file_epoch) = (JobId::Volume(VolumeId(volume)), if pool.is_local() { FILE_EPOCH } else { 0 });
-        DesiredJob { id, epoch: self.next_index(), pool, file_epoch, vm: None, task, compress: false }
+        DesiredJob {
+            id,
+            epoch: self.next_index(),
+            pool,
+            file_epoch,
+            vm: None,
+            task,
+            compress: false,
+            is_chained: false,
+            parent: None,
+        }
     }
 
     pub fn outcome(&self, job: &DesiredJob) -> Option<JobOutcome> {

@@ -77,7 +77,7 @@ fn a_local_volume_needs_no_release(side: &Side) {
     assert_eq!(side.power(), None);
     assert_eq!(v.start(&spec), Ok(Done::Nothing));
     assert_eq!((side.power(), side.is_held(), side.open()), (Some(GuestPower::Running), false, vec![9]));
-    let copy = |parent| v.back_up(vm, None, &spec.disks, Extent::Disks, parent, &job()).expect("back up");
+    let copy = |parent| v.back_up(vm, &[], &spec.disks, Extent::Disks, parent, &job()).expect("back up");
     let full = side.keep(&copy(None));
     assert_eq!(v.plug(vm, &side.create(8, CEPH, 2)), Ok(Done::Nothing));
     let exported = v.export(vm, db.volume, &job()).expect("export").expect("it is open");
@@ -162,7 +162,8 @@ fn volumes_come_grow_and_go_while_it_runs(side: &Side, spec: &GuestSpec) {
 
 fn a_root_volume_is_backed_up_by_increments(side: &Side, spec: &GuestSpec) {
     let v = side.volumes();
-    let copy = |parent, job| v.back_up(spec.vm, spec.root_volume(), &spec.disks, Extent::Disks, parent, &job);
+    let copy =
+        |parent, job| v.back_up(spec.vm, spec.root_volume().as_slice(), &spec.disks, Extent::Disks, parent, &job);
     let snapshots = || side.pools[&CEPH].info(&side.image(1)).expect("info").expect("the image").snapshots.len();
     let full = copy(None, job()).expect("back up");
     assert_eq!((full.parent, full.virtual_bytes, full.parts.disks.len()), (None, BYTES, 0));
@@ -197,7 +198,7 @@ fn only_a_client_that_left_in_order_is_called_closed(side: &Side, spec: &GuestSp
     side.pools[&CEPH].fence(&side.image(1), second, &job()).expect("fence");
     side.hypervisor.quarantine(vm).expect("quarantine");
     assert_eq!(side.hypervisor.dirs().quarantined().expect("list"), [""; 0], "there is no disk to keep");
-    let backup = side.volumes().back_up(vm, spec.root_volume(), &spec.disks, Extent::Disks, None, &job());
+    let backup = side.volumes().back_up(vm, spec.root_volume().as_slice(), &spec.disks, Extent::Disks, None, &job());
     assert_eq!(backup.expect("a root volume is backed up without a guest").consistency, Consistency::Off);
 }
 
@@ -207,7 +208,7 @@ fn data_disks_are_backed_up_and_set_aside_without_the_volumes(side: &Side, spec:
     let spec = &GuestSpec { disks: [disk.clone()].into_iter().collect(), ..spec.clone() };
     h.make_disk(spec).expect("make the data disk");
     side.start(spec);
-    let copy = |extent, parent| v.back_up(vm, spec.root_volume(), &spec.disks, extent, parent, &job());
+    let copy = |extent, parent| v.back_up(vm, spec.root_volume().as_slice(), &spec.disks, extent, parent, &job());
     let running = copy(Extent::Disks, None).expect("back up");
     assert_eq!((&running.parts.disks[..], running.virtual_bytes), (std::slice::from_ref(&disk), BYTES));
     let running = side.keep(&running);
@@ -318,7 +319,7 @@ impl Side<'_> {
     pub fn keep(&self, backup: &Backup) -> Parent {
         let digest = Digest::of(&fs::read(&backup.file).expect("the backup"));
         fs::rename(&backup.file, self.hypervisor.dirs().root().join(digest.to_string())).expect("move the backup");
-        self.volumes().backed_up(self.spec.vm, digest).expect("hear its name");
+        self.volumes().backed_up(self.spec.vm, backup, digest).ok();
         Parent { digest }
     }
 }

@@ -78,7 +78,7 @@ fn the_xml_is_the_golden_one() {
     let part = &["/srv/trefoil/vms/vm-17/backup.part".into()];
     check("backup.xml", &backup_xml(part, None));
     check("backup-increment.xml", &backup_xml(part, Some(&checkpoint_name(17))));
-    check("checkpoint.xml", &checkpoint_xml(&checkpoint_name(18), 1));
+    check("checkpoint.xml", &checkpoint_xml(&checkpoint_name(18), &DISKS[..1]));
     check("probe-kvm.xml", &probe_xml("trefoil-probe", &uuid, HypervisorKind::Kvm, Path::new("/d"), output));
 }
 

@@ -20,13 +20,13 @@ use std::{
     thread,
 };
 
-use model::{Consistency, DataDisks, Extent, ImageParts, VmId};
+use model::{Consistency, DataDisks, Digest, Extent, ImageParts, VmId};
 
 use super::{
     super::{
         Backup, GuestPower, HypervisorError, OffReason, Parent, Result, archive,
         confinement::{User, give, give_empty, link_named_bases, make_subfolder},
-        domain_xml::{backup_xml, checkpoint_xml, uefi_variables},
+        domain_xml::{DISKS, checkpoint_xml, copy_xml, uefi_variables},
         firmware_state,
         guest_dir::{RECORD, data_disk, data_disks, failed, remove_file, remove_tree, write_whole},
         job::Job,
@@ -58,7 +58,7 @@ pub fn back_up(h: &Libvirt, vm: VmId, extent: Extent, parent: Option<&Parent>, j
     let (consistency, parent) = match extent {
         Extent::DisksAndMemory => {
             fs_freeze::must_be_thawed(h, vm, &domain)?;
-            begin(h, vm, &domain, None, &draft.copies)?;
+            begin(h, vm, &domain, None, (&DISKS[..draft.copies.len()], &draft.copies))?;
             watch(&domain, job)?;
             memory::save(h, vm, &draft.copies, &draft.folder, draft.user, job)?;
             (Consistency::Crash, None)
@@ -145,7 +145,7 @@ impl Draft {
         // A cancelled backup fails even if it had completed, because the caller who cancelled it expects no backup.
         job.must_end().map_or(Ok(()), |why| Err(HypervisorError::Transient(why.into())))?;
         for copy in &self.copies {
-            parent.map_or(Ok(()), |parent| set_backing_file(copy, parent, self.user))?;
+            parent.map_or(Ok(()), |parent| set_backing_file(copy, parent.digest, self.user))?;
             check(copy, parent, self.user)?;
         }
         if self.parts.uefi_variables {
@@ -160,7 +160,7 @@ impl Draft {
         fs::rename(root, &file).map_err(|e| failed("move", root, e))?;
         let size_bytes = fs::metadata(&file).map_err(|e| failed("look at", &file, e))?.len();
         let (parent, parts) = (parent.map(|parent| parent.digest), self.parts.clone());
-        Ok(Backup { size_bytes, virtual_bytes: virtual_bytes(&file)?, file, consistency, parent, parts })
+        Ok(Backup { size_bytes, virtual_bytes: virtual_bytes(&file)?, file, consistency, parent, parts, marks: None })
     }
 }
 
@@ -197,31 +197,34 @@ fn push<'a>(
     copies: &[PathBuf],
     job: &Job,
 ) -> Result<(Consistency, Option<&'a Parent>)> {
-    let (begun, frozen) = fs_freeze::around(h, vm, domain, || begin(h, vm, domain, parent, copies))?;
-    let parent = begun?;
-    watch(domain, job).map(|()| (frozen, parent))
+    let (key, disks) = (parent.map(|parent| parent.digest), (&DISKS[..copies.len()], copies));
+    let (begun, frozen) = fs_freeze::around(h, vm, domain, || begin(h, vm, domain, key, disks))?;
+    let is_increment = begun?;
+    watch(domain, job).map(|()| (frozen, parent.filter(|_| is_increment)))
 }
 
 /// Begins an increment if that is possible, or else a full copy. Begins a checkpoint too if possible, so that the next
-/// backup may be an increment. Returns the parent of an increment.
-fn begin<'a>(
+/// backup may be an increment. `key` is what `backed_up` was told of the parent. Returns true for an increment.
+pub fn begin(
     h: &Libvirt,
     vm: VmId,
     domain: &Handle,
-    parent: Option<&'a Parent>,
-    copies: &[PathBuf],
-) -> Result<Option<&'a Parent>> {
+    key: Option<Digest>,
+    (targets, copies): (&[&str], &[PathBuf]),
+) -> Result<bool> {
     // Drops the result of an earlier job, so that it is not taken for this one's.
     domain_job::ended(domain)?;
-    let since = parent.map(|parent| increment::of(h, vm, parent.digest)).transpose()?.flatten();
+    let since = key.map(|key| increment::of(h, vm, key)).transpose()?.flatten();
     let begin = |since: Option<&str>, checkpoint: Option<&str>| {
-        let checkpoint = checkpoint.map(|name| checkpoint_xml(name, copies.len()));
-        domain.call("backing up", |d| domain_job::begin_backup(d, &backup_xml(copies, since), checkpoint.as_deref()))
+        let checkpoint = checkpoint.map(|name| checkpoint_xml(name, targets));
+        domain.call("backing up", |d| {
+            domain_job::begin_backup(d, &copy_xml(targets, copies, since), checkpoint.as_deref())
+        })
     };
     let next = increment::begin(h, vm)?;
     if let Some(since) = since {
         match begin(Some(&since), Some(&next)) {
-            Ok(()) => return Ok(parent),
+            Ok(()) => return Ok(true),
             Err(e) => tracing::info!(%vm, error = %e, "what was written since the last backup is not known"),
         }
     }
@@ -230,7 +233,7 @@ fn begin<'a>(
         h.amend(vm, |record| record.begun = None)?;
         begin(None, None)?;
     }
-    Ok(None)
+    Ok(false)
 }
 
 /// Waits for the backup that was begun, and ends it after an error.
@@ -299,8 +302,8 @@ fn wait<'a>(child: &mut Child, must_end: impl Fn() -> Option<&'a str>) -> Result
 }
 
 /// Sets the increment's backing file to its parent's digest. QEMU wrote it with the guest's own disk as backing file.
-fn set_backing_file(file: &Path, parent: &Parent, user: User) -> Result<()> {
-    rename_backing(file, OsStr::new(&parent.digest.to_string()), "qcow2", user)
+pub fn set_backing_file(file: &Path, parent: Digest, user: User) -> Result<()> {
+    rename_backing(file, OsStr::new(&parent.to_string()), "qcow2", user)
 }
 
 /// Checks that the file names `parent` as its backing file, and that its qcow2 tables are consistent.

@@ -84,15 +84,18 @@ pub fn merge(increment: &Path, disk: &Path, user: User) -> Result<()> {
 
 /// Removes the bitmaps of backups first: a QEMU that was killed leaves them broken, and then the disk cannot be resized.
 pub fn grow(disk: &Path, bytes: u64, user: User) -> Result<()> {
+    remove_bitmaps(disk, None, user)?;
+    qemu_img(user, &["resize", "-q"], &[on_base(disk, None).as_ref(), bytes.to_string().as_ref()]).map(drop)
+}
+
+/// Removes the bitmaps of a disk that no guest has open. That of the checkpoint `kept` stays, unless it is broken.
+pub fn remove_bitmaps(disk: &Path, kept: Option<&str>, user: User) -> Result<()> {
     give(disk, user)?;
-    let alone = on_base(disk, None);
-    let info = qemu_img(user, &["info", "--output=json"], &[alone.as_ref()])?;
-    let info: serde_json::Value = serde_json::from_slice(&info).unwrap_or_default();
-    let bitmaps = info["format-specific"]["data"]["bitmaps"].as_array().into_iter().flatten();
-    for name in bitmaps.filter_map(|bitmap| bitmap["name"].as_str()) {
+    let info = qemu_img(user, &["info", "--output=json"], &[on_base(disk, None).as_ref()])?;
+    for (name, _) in qcow2::bitmaps_in(&info).iter().filter(|(name, is_broken)| *is_broken || Some(&**name) != kept) {
         qemu_img(user, &["bitmap", "--remove", "-f", "qcow2", "--"], &[disk.as_os_str(), name.as_ref()])?;
     }
-    qemu_img(user, &["resize", "-q"], &[alone.as_ref(), bytes.to_string().as_ref()]).map(drop)
+    Ok(())
 }
 
 /// Names a qcow2 file for `qemu-img`, with `base` or nothing under it in place of the file that its header names.

@@ -13,6 +13,7 @@
 
 use std::{
     ffi::{CStr, c_int},
+    path::Path,
     ptr, slice,
     time::{SystemTime, UNIX_EPOCH},
 };
@@ -22,8 +23,8 @@ use serde::{Deserialize, Serialize};
 use virt::{domain::Domain, error::Error, sys};
 
 use super::{
-    super::{Result, domain_xml::checkpoint_name},
-    Libvirt, Record,
+    super::{Result, domain_xml::checkpoint_name, guest_dir::failed, qcow2},
+    Libvirt, Record, disk,
     handle::Handle,
 };
 
@@ -46,6 +47,16 @@ pub fn begin(h: &Libvirt, vm: VmId) -> Result<String> {
 pub fn of(h: &Libvirt, vm: VmId, parent: Digest) -> Result<Option<String>> {
     let since = h.dirs.read::<Record>(vm)?.and_then(|record| record.since);
     Ok(since.filter(|since| since.digest == parent).map(|since| since.checkpoint))
+}
+
+/// Removes the bitmaps that a local volume has from other guests, and broken ones. Each would slow its writes down, and a broken one
+/// would keep it from growing.
+pub fn tidy_volume(h: &Libvirt, vm: VmId, file: &Path) -> Result<()> {
+    if !qcow2::has_bitmaps(file).map_err(|e| failed("read", file, e))? {
+        return Ok(());
+    }
+    let kept = h.dirs.read::<Record>(vm)?.and_then(|record| record.since).map(|since| since.checkpoint);
+    disk::remove_bitmaps(file, kept.as_deref(), h.tool_user(&h.dirs.dir(vm))?)
 }
 
 /// Records the digest of the last backup, so that the next one may be an increment of it.

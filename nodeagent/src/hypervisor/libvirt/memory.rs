@@ -63,7 +63,7 @@ fn kind_of(xml: &str) -> HardwareKind {
 /// Refuses other work on a guest while its memory is being saved, because its disks must not change meanwhile.
 pub fn must_not_be_saving(h: &Libvirt, vm: VmId) -> Result<()> {
     match lock(&h.saving).get(&vm) {
-        Some(_) => Err(HypervisorError::Unreachable(format!("it saves the memory of {vm}"))),
+        Some(_) => Err(HypervisorError::Unreachable(format!("it has paused {vm} for a copy"))),
         None => Ok(()),
     }
 }

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use model::{DataDisk, ImageFormat, StoragePoolId, VolumePart};
+use model::{DataDisk, Digest, ImageFormat, StoragePoolId, VolumePart};
 
 use super::{
     super::{
@@ -36,7 +36,7 @@ pub fn restore(spec: &GuestSpec, root: &Path, user: User) -> Result<()> {
         let file = data_disk(root, number);
         match spec.media.disk_images.iter().find(|(of, ..)| *of == number) {
             _ if filled => restore_disk(&chain, disk, &file, user)?,
-            Some((_, image, format)) => copy_image(image, *format, &file, user)?,
+            Some((_, image, format, parents)) => copy_image(image, *format, parents, &file, user)?,
             None => make(&file, disk.bytes, user)?,
         }
     }
@@ -78,13 +78,14 @@ pub fn fit_variables(spec: &GuestSpec, root: &Path) -> Result<()> {
 }
 
 /// Makes a data disk of an image's content. The guest's start grows it to its size.
-fn copy_image(image: &Path, format: ImageFormat, file: &Path, user: User) -> Result<()> {
+fn copy_image(image: &Path, format: ImageFormat, parents: &[Digest], file: &Path, user: User) -> Result<()> {
     if format == ImageFormat::Qcow2 {
-        qcow2::stands_on(image, None)
+        qcow2::chain_is(image, parents)
             .map_err(|why| HypervisorError::Permanent(format!("a data disk's image {why}")))?;
     }
     let (links, part) = (file.with_extension("image"), file.with_extension("part"));
-    let source = link_into(&links, &[image.into()])?;
+    let below = parents.iter().map(|digest| image.with_file_name(digest.to_string()));
+    let source = link_into(&links, &iter::once(image.into()).chain(below).collect::<Vec<_>>())?;
     give_empty(&part, user)?;
     let convert = ["convert", "-q", "-f", format_name(format), "-O", "qcow2"];
     let copied = disk::qemu_img(user, &convert, &[source[0].as_os_str(), part.as_os_str()]);

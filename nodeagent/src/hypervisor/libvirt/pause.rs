@@ -16,6 +16,7 @@ use super::{
     super::{GuestPower, HypervisorError, Result, domain_xml::domain_name},
     Libvirt, Seen, domain_job,
     handle::Handle,
+    lock,
 };
 
 /// Free space that the host needs before a stalled guest resumes. Less would be used up within a second.
@@ -71,6 +72,22 @@ fn has_internal_error(domain: &Handle, refusal: &HypervisorError) -> Result<bool
         if matches!(why.known(), Some(DomainPausedReason::Unknown))))
 }
 
+/// Calls `work` with a running guest paused, which counts as running meanwhile. After a kill, the next agent resumes it. The caller
+/// tells the guest the time, once its agent can answer.
+pub fn around<T>(h: &Libvirt, vm: VmId, domain: &Handle, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    if domain.seen()? != Seen::Running {
+        return work();
+    }
+    lock(&h.saving).insert(vm, GuestPower::Running);
+    let done = domain.call("suspending", |d| d.suspend()).and_then(|_| work());
+    let resumed = domain.seen().and_then(|seen| match seen {
+        Seen::Suspended => domain.call("resuming", |d| d.resume().map(drop)),
+        _ => Ok(()),
+    });
+    lock(&h.saving).remove(&vm);
+    done.and_then(|done| resumed.map(|()| done))
+}
+
 /// Lets a paused guest run.
 pub fn go_on(vm: VmId, domain: &Handle) -> Result<()> {
     domain.call("resuming", |d| d.resume().map(drop))?;
@@ -92,7 +109,7 @@ fn wake(vm: VmId, domain: &Handle) -> Result<()> {
 }
 
 /// Sets the guest's clock through its guest agent, on a detached thread. A guest without an agent relies on its own time service.
-fn tell_time(vm: VmId, domain: &Handle) {
+pub fn tell_time(vm: VmId, domain: &Handle) {
     let domain = domain.domain.clone();
     thread::spawn(move || {
         let told = TELL_TIME_AFTER.iter().any(|pause| {

@@ -1,54 +1,58 @@
-//! Copies some of a guest's disks, whole: one local volume, or the data disks with others. These copies make no
-//! checkpoint, so the machine's own increments go on.
+//! Copies local disks of a guest that has volumes: all of them for its backup, or one volume alone. That one makes no checkpoint, so
+//! the machine's own increments go on.
 
 use std::{
     fs,
     path::{Path, PathBuf},
 };
 
-use model::{Consistency, DataDisk, VmId, VolumeId};
+use model::{Consistency, Digest, VmId, VolumeId};
 
 use super::{
     super::{
-        HypervisorError, Result,
+        HypervisorError, Parent, Result,
         confinement::{User, give, make_subfolder},
         domain_xml::{DISKS, copy_xml},
         guest_dir::{data_disk, failed, remove_tree},
         job::Job,
-        volumes::DiskCopy,
+        volumes::{Copied, CopyPlan, DiskCopy},
     },
     Libvirt, backup, domain_job, fs_freeze,
     handle::Handle,
-    parts, volumes,
+    parts, pause, volumes,
 };
+
+/// The state of the file systems in the copies, and their parent if they are increments.
+type Made = (Consistency, Option<Digest>);
 
 pub fn volume(h: &Libvirt, vm: VmId, volume: VolumeId, to: &Path, job: &Job) -> Result<Consistency> {
     backup::clear(h, vm)?;
     let (domain, _) = h.running(vm)?;
     let target = volumes::target_of(&domain, volume)?;
-    drafted(h, vm, &[to.into()], job, |copies, _| push(h, vm, &domain, &[&target], copies, &mut || (), job))
+    let made = drafted(h, vm, &[to.into()], job, |copies, _| {
+        // Drops the result of an earlier job, so that it is not taken for this one's.
+        domain_job::ended(&domain)?;
+        let xml = copy_xml(&[&target], copies, None);
+        let begin = || domain.call("copying", |d| domain_job::begin_backup(d, &xml, None));
+        let (begun, consistency) = fs_freeze::around(h, vm, &domain, begin)?;
+        begun.and_then(|()| backup::watch(&domain, job)).map(|()| (consistency, None))
+    });
+    Ok(made?.0)
 }
 
-pub fn data_disks(
-    h: &Libvirt,
-    vm: VmId,
-    to: &Path,
-    more: &[DiskCopy],
-    moment: &mut dyn FnMut(),
-    job: &Job,
-) -> Result<(Consistency, Vec<DataDisk>)> {
+pub fn disks(h: &Libvirt, vm: VmId, plan: &CopyPlan, moment: &mut dyn FnMut(), job: &Job) -> Result<Copied> {
     backup::clear(h, vm)?;
     let domain = h.domain(vm)?.ok_or_else(|| HypervisorError::Transient(format!("{vm} is not on this host")))?;
-    let (disks, root) = (backup::recorded_disks(&h.dirs.dir(vm))?, h.dirs.paths(vm).disk);
-    let files: Vec<_> =
-        disks.iter().map(|disk| to.join(parts::name_of(disk))).chain(more.iter().map(|it| it.to.clone())).collect();
-    let consistency = drafted(h, vm, &files, job, |copies, user| {
+    let (disks, root, more) = (backup::recorded_disks(&h.dirs.dir(vm))?, h.dirs.paths(vm).disk, plan.more);
+    let files = disks.iter().map(|disk| plan.folder.join(parts::name_of(disk)));
+    let files: Vec<_> = files.chain(more.iter().map(|it| it.to.clone())).collect();
+    let (consistency, parent) = drafted(h, vm, &files, job, |copies, user| {
         if domain.seen()?.is_on() {
             let target = |it: &DiskCopy| it.volume.map_or(Ok(DISKS[0].into()), |id| volumes::target_of(&domain, id));
             let others = more.iter().map(target).collect::<Result<Vec<String>>>()?;
             let targets: Vec<_> =
                 DISKS[1..=disks.list.len()].iter().copied().chain(others.iter().map(String::as_str)).collect();
-            return push(h, vm, &domain, &targets, copies, moment, job);
+            return push(h, vm, &domain, (&targets, copies), plan, moment, job);
         }
         if more.iter().any(|it| it.volume.is_some()) {
             return Err(HypervisorError::Transient("the guest went off".into()));
@@ -57,9 +61,9 @@ pub fn data_disks(
         let sources =
             disks.list.iter().map(|(number, _)| data_disk(&root, *number)).chain(more.iter().map(|_| root.clone()));
         sources.zip(copies).try_for_each(|(disk, copy)| backup::convert(&disk, copy, user, job))?;
-        Ok(Consistency::Off)
+        Ok((Consistency::Off, None))
     })?;
-    Ok((consistency, disks.iter().cloned().collect()))
+    Ok(Copied { consistency, disks: disks.iter().cloned().collect(), is_increment: parent.is_some() })
 }
 
 /// Has `copy` write one file for each of `files`, where the guest's user can. Checks them, and moves them to their places.
@@ -68,19 +72,20 @@ fn drafted(
     vm: VmId,
     files: &[PathBuf],
     job: &Job,
-    copy: impl FnOnce(&[PathBuf], User) -> Result<Consistency>,
-) -> Result<Consistency> {
+    copy: impl FnOnce(&[PathBuf], User) -> Result<Made>,
+) -> Result<Made> {
     let (user, folder) = (h.tool_user(&h.dirs.dir(vm))?, h.dirs.dir(vm).join(backup::PARTS));
     make_subfolder(&folder)?;
     let copies: Vec<_> = (0..files.len()).map(|number| folder.join(number.to_string())).collect();
-    let made = copy(&copies, user).and_then(|consistency| {
+    let made = copy(&copies, user).and_then(|(consistency, parent)| {
         job.must_end().map_or(Ok(()), |why| Err(HypervisorError::Transient(why.into())))?;
         for (copy, file) in copies.iter().zip(files) {
-            backup::check(copy, None, user)?;
+            parent.map_or(Ok(()), |parent| backup::set_backing_file(copy, parent, user))?;
+            backup::check(copy, parent.map(|digest| Parent { digest }).as_ref(), user)?;
             give(copy, User::of_this_process())?;
             fs::rename(copy, file).map_err(|e| failed("move", copy, e))?;
         }
-        Ok(consistency)
+        Ok((consistency, parent))
     });
     remove_tree(&folder).and(made)
 }
@@ -89,24 +94,29 @@ fn push(
     h: &Libvirt,
     vm: VmId,
     domain: &Handle,
-    targets: &[&str],
-    copies: &[PathBuf],
+    disks: (&[&str], &[PathBuf]),
+    plan: &CopyPlan,
     moment: &mut dyn FnMut(),
     job: &Job,
-) -> Result<Consistency> {
-    // Drops the result of an earlier job, so that it is not taken for this one's.
-    domain_job::ended(domain)?;
-    let xml = copy_xml(targets, copies, None);
-    let (begun, consistency) = fs_freeze::around(h, vm, domain, || {
-        // The data disks of a running guest may be none yet: a change takes effect at its next start.
-        let begun = if copies.is_empty() {
-            Ok(())
-        } else {
-            domain.call("copying", |d| domain_job::begin_backup(d, &xml, None))
-        };
-        begun.map(|()| moment())
-    })?;
-    begun?;
-    let copied = if copies.is_empty() { Ok(()) } else { backup::watch(domain, job) };
-    copied.map(|()| consistency)
+) -> Result<Made> {
+    // All its disks may be in Ceph, or its data disks none yet: a change takes effect at its next start.
+    let has_disks = !disks.0.is_empty();
+    let mut is_begun = false;
+    let mut begin = || -> Result<bool> {
+        let is_increment = has_disks && backup::begin(h, vm, domain, plan.since.map(|link| link.key), disks)?;
+        is_begun = has_disks;
+        moment();
+        Ok(is_increment)
+    };
+    // A freeze does not stop what writes to a disk without a file system.
+    let (begun, consistency) =
+        fs_freeze::around(h, vm, domain, || if plan.pauses { pause::around(h, vm, domain, begin) } else { begin() })?;
+    if plan.pauses {
+        pause::tell_time(vm, domain);
+    }
+    if is_begun {
+        if begun.is_ok() { backup::watch(domain, job)? } else { domain_job::end(domain)? }
+    }
+    let is_increment = begun?;
+    Ok((consistency, plan.since.filter(|_| is_increment).map(|link| link.parent)))
 }

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use model::{Consistency, DataDisk, VmId, VolumeId};
+use model::{Consistency, VmId, VolumeId};
 use virt::{domain::Domain, error::Error, sys};
 
 use super::{
@@ -23,13 +23,13 @@ use super::{
         migration::Destination,
         qcow2,
         volume_xml::{Disk, alias, disk_xml, disks, secret_xml, with_volumes},
-        volumes::{DiskCopy, GuestVolume, GuestVolumes},
+        volumes::{Copied, CopyPlan, GuestVolume, GuestVolumes},
     },
     Libvirt, Record, Seen,
     domain_job::GLANCE,
     fs_freeze,
     handle::Handle,
-    migration, start, volume_copy,
+    increment, migration, start, volume_copy,
 };
 use crate::pool::Access;
 
@@ -86,7 +86,7 @@ impl GuestVolumes for Libvirt {
 
     fn plug(&self, vm: VmId, volume: &GuestVolume) -> Result<()> {
         let (domain, _) = self.running(vm)?;
-        make_ready(self, volume)?;
+        make_ready(self, vm, volume)?;
         let disk_limit = self.dirs.read::<Record>(vm)?.map(|record| record.disk_limit).unwrap_or_default();
         let local = Local { disk_limit, volumes: vec![volume.clone()], ..Local::default() };
         let xml = disk_xml(volume, &domain.call("describing", |d| d.xml_desc(0))?, Connection::default())?;
@@ -129,15 +129,8 @@ impl GuestVolumes for Libvirt {
         volume_copy::volume(self, vm, volume, to, job)
     }
 
-    fn copy_data_disks(
-        &self,
-        vm: VmId,
-        to: &Path,
-        more: &[DiskCopy],
-        moment: &mut dyn FnMut(),
-        job: &Job,
-    ) -> Result<(Consistency, Vec<DataDisk>)> {
-        volume_copy::data_disks(self, vm, to, more, moment, job)
+    fn copy_disks(&self, vm: VmId, plan: &CopyPlan, moment: &mut dyn FnMut(), job: &Job) -> Result<Copied> {
+        volume_copy::disks(self, vm, plan, moment, job)
     }
 }
 
@@ -173,7 +166,7 @@ impl Handle<'_> {
 
 /// Boots a defined guest with its volumes. The definition stays as it is, without them.
 pub fn boot(h: &Libvirt, spec: &GuestSpec, local: &Local, volumes: &[GuestVolume], domain: &Handle) -> Result<()> {
-    volumes.iter().try_for_each(|volume| make_ready(h, volume))?;
+    volumes.iter().try_for_each(|volume| make_ready(h, spec.vm, volume))?;
     let xml =
         with_volumes(&domain_xml(spec, &h.dirs.paths(spec.vm), h.proven_kind()?), volumes, Connection::of_root(spec))?;
     let xml = local_xml(&xml, &Local { volumes: volumes.to_vec(), ..local.clone() })?;
@@ -195,11 +188,17 @@ pub fn is_busy(domain: &Domain) -> bool {
 }
 
 /// Checks a volume's file, or gives libvirt the pool's key.
-fn make_ready(h: &Libvirt, volume: &GuestVolume) -> Result<()> {
+fn make_ready(h: &Libvirt, vm: VmId, volume: &GuestVolume) -> Result<()> {
     match &volume.access {
         // The QEMU of the volume's last guest could write the header.
-        Access::File { path, .. } => qcow2::stands_on(path, None)
-            .map_err(|why| HypervisorError::Permanent(format!("the file of volume '{}' {why}", volume.name))),
+        Access::File { path, .. } => {
+            qcow2::stands_on(path, None)
+                .map_err(|why| HypervisorError::Permanent(format!("the file of volume '{}' {why}", volume.name)))?;
+            if let Err(error) = increment::tidy_volume(h, vm, path) {
+                tracing::warn!(%vm, volume = volume.name, %error, "a volume keeps bitmaps that are of no use");
+            }
+            Ok(())
+        }
         _ => set_secret(h, volume),
     }
 }

@@ -33,7 +33,7 @@ pub fn back_up(h: &Simulated, vm: VmId, extent: Extent, parent: Option<&Parent>,
     let parts = parts(&guest, extent);
     let size_bytes = write(&file, &guest, parent, &parts)?;
     let consistency = if guest.is_on() { Consistency::Frozen } else { Consistency::Off };
-    Ok(Backup { file, size_bytes, virtual_bytes: guest.disk_bytes, consistency, parent, parts })
+    Ok(Backup { file, size_bytes, virtual_bytes: guest.disk_bytes, consistency, parent, parts, marks: None })
 }
 
 /// Makes the disk of a guest that was set aside from the record in its folder.
@@ -43,7 +43,7 @@ pub fn save(h: &Simulated, folder: &Path, job: &Job) -> Result<Backup> {
     h.work(job, guest.usage(now_nanos()).disk_used_bytes, BACKUP_MILLIS)?;
     let (parts, file) = (parts(&guest, Extent::Disks), folder.join("backup.qcow2"));
     let (size_bytes, virtual_bytes) = (write(&file, &guest, None, &parts)?, guest.disk_bytes);
-    Ok(Backup { file, size_bytes, virtual_bytes, consistency: Consistency::Crash, parent: None, parts })
+    Ok(Backup { file, size_bytes, virtual_bytes, consistency: Consistency::Crash, parent: None, parts, marks: None })
 }
 
 /// Writes the backup's file, and returns its length.

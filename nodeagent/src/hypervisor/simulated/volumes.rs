@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use model::{Consistency, DataDisk, VmId, VolumeAttachment, VolumeId};
+use model::{Consistency, VmId, VolumeAttachment, VolumeId};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -18,7 +18,7 @@ use super::{
         guest_dir::{GuestDirs, failed, write_whole},
         job::Job,
         migration::Destination,
-        volumes::{DiskCopy, GuestVolume, GuestVolumes},
+        volumes::{Copied, CopyPlan, DiskCopy, GuestVolume, GuestVolumes},
     },
     START_MILLIS, Simulated,
     backup::{BACKUP_MILLIS, image},
@@ -263,33 +263,28 @@ impl GuestVolumes for Simulated {
         })
     }
 
-    fn copy_data_disks(
-        &self,
-        vm: VmId,
-        to: &Path,
-        more: &[DiskCopy],
-        moment: &mut dyn FnMut(),
-        job: &Job,
-    ) -> Result<(Consistency, Vec<DataDisk>)> {
+    fn copy_disks(&self, vm: VmId, plan: &CopyPlan, moment: &mut dyn FnMut(), job: &Job) -> Result<Copied> {
         let guest = self.look()?.guests.get(&vm).cloned();
         let guest = guest.ok_or_else(|| HypervisorError::Transient(format!("{vm} is not on this host")))?;
         let consistency = self.while_frozen(vm, moment)?;
+        let parent = plan.since.filter(|link| guest.is_on() && guest.since == Some(link.key)).map(|link| link.parent);
+        // Each simulated copy has all of its disk, so only the backup's own file names the parent.
         for disk in guest.disks.iter() {
             write_whole(
-                &to.join(format!("{}.qcow2", disk.name)),
+                &plan.folder.join(format!("{}.qcow2", disk.name)),
                 &image(&SimGuest { disk_bytes: disk.bytes, ..guest.clone() }, None),
             )?;
         }
-        for DiskCopy { volume, bytes, to } in more {
-            match volume {
-                None => write_whole(to, &image(&guest, None))?,
-                Some(id) => self.with_volume(vm, *id, |_, open| match &open.place {
-                    Place::File(path) => file::copy(path, to).map_err(|e| failed("copy", path, e)),
-                    Place::Pool(disk, _) => write_whole(to, &disk.copy(*bytes).map_err(unopened)?),
+        for DiskCopy { volume, to } in plan.more {
+            match *volume {
+                None => write_whole(to, &image(&guest, parent))?,
+                Some(id) => self.with_volume(vm, id, |_, open| {
+                    let path = open.file().ok_or_else(|| lacks(vm, id))?;
+                    file::copy(path, to).map_err(|e| failed("copy", path, e))
                 })?,
             }
         }
         self.work(job, 1 << 20, BACKUP_MILLIS)?;
-        Ok((consistency, guest.disks.iter().cloned().collect()))
+        Ok(Copied { consistency, disks: guest.disks.iter().cloned().collect(), is_increment: parent.is_some() })
     }
 }

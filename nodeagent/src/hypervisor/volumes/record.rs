@@ -27,10 +27,6 @@ pub(super) struct Record {
     pub root: Option<Root>,
     /// The guest's UEFI variables as the pool has them.
     pub variables: Option<Variables>,
-    /// The root volume's snapshot of the last backup, while its bytes have no digest yet.
-    pub begun: Option<String>,
-    /// The root volume's snapshot that the next increment starts from, and the backup that was made of it.
-    pub since: Option<(String, Digest)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -94,7 +94,8 @@ fn uefi_variables_follow_a_root_volume_to_the_next_host_and_into_its_backup() {
     one.hypervisor.remove(spec.vm).unwrap();
     start(&two);
     assert_eq!(fs::read(file(&two)).unwrap(), [2; 1024]);
-    let backup = two.volumes().back_up(spec.vm, spec.root_volume(), &spec.disks, model::Extent::Disks, None, &job());
+    let backup =
+        two.volumes().back_up(spec.vm, spec.root_volume().as_slice(), &spec.disks, model::Extent::Disks, None, &job());
     let backup = backup.unwrap();
     assert_eq!((backup.parts.uefi_variables, variables_in(&backup.file).unwrap()), (true, vec![2; 1024]));
     // A TPM makes the variables longer, and a change of its state alone is saved too.
@@ -136,7 +137,9 @@ fn a_backup_that_ends_late_leaves_the_snapshot_of_the_next_host() {
     let (one, two) = (one.side(), two.side());
     let spec = one.on_volumes(vec![one.create(1, CEPH, 0)]);
     let copy = |side: &Side, parent| {
-        side.volumes().back_up(spec.vm, spec.root_volume(), &spec.disks, model::Extent::Disks, parent, &job()).unwrap()
+        side.volumes()
+            .back_up(spec.vm, spec.root_volume().as_slice(), &spec.disks, model::Extent::Disks, parent, &job())
+            .unwrap()
     };
     let [late, next] = [&one, &two].map(|side| {
         side.hypervisor.make_disk(&spec).unwrap();

@@ -1,15 +1,21 @@
-//! Backs up a machine with its volumes, all of one moment (ADR 0121).
+//! Backs up a VM that has volumes: all disks of one moment, and all as increments or all whole (ADR 0121, 0140).
 //!
-//! QEMU copies all disks that the guest has open in one transaction, those in Ceph too. Ceph's snapshots are taken one after
-//! another, so they would differ for a guest that cannot be frozen. The pools copy the volumes that no guest has open.
+//! QEMU copies the local disks that the guest has open, and tracks their writes. Each volume in Ceph gets a snapshot, which its
+//! pool exports. The guest is paused while these begin. The root disk's copy then gets the others appended (ADR 0075).
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    thread,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
-use model::{Consistency, DataDisk, DataDisks, DesiredVolume, Digest, ImageParts, VmId, VolumePart};
+use model::{
+    Consistency, DataDisk, DataDisks, DesiredVolume, Digest, Extent, ImageParts, StoragePoolId, VmId, VolumePart,
+};
 
 use super::{
     super::{
-        Backup,
+        Backup, Parent,
         archive::{self, VARIABLES},
         confinement::{User, give},
         firmware_state,
@@ -17,79 +23,217 @@ use super::{
         job::Job,
         qcow2,
     },
-    DiskCopy, Outcome, Volumes,
-    backup::{described, snapshot_name},
+    Copied, CopyPlan, DiskCopy, Link, Outcome, Volumes,
+    backup::{described, once},
     record::Root,
     transient,
 };
-use crate::pool::{Snapshot, local::Local};
+use crate::pool::{Since, Snapshot, chain::Chain};
+
+/// Begins the names of the snapshots that a VM's backups are made of.
+const SNAPSHOTS: &str = "backup-";
+
+/// What a backup has begun to track. It gets the backup's key once the digest is known.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Marks {
+    /// Stands for the disks: their names, volumes and sizes.
+    layout: Digest,
+    snapshot: String,
+    /// The images in Ceph that have the snapshot.
+    images: Vec<(StoragePoolId, String)>,
+}
+
+impl Marks {
+    /// Returns the name of a backup with these disks. After a disk was added, replaced or grown, nothing has its parent's key.
+    fn key(&self, backup: Digest) -> Digest {
+        Digest::of(&[self.layout.0, backup.0].concat())
+    }
+}
+
+/// One backup in the making.
+struct Draft<'a> {
+    host: Volumes<'a>,
+    vm: VmId,
+    /// They include the root volume, if the VM has one.
+    volumes: &'a [&'a DesiredVolume],
+    has_data_disks: bool,
+    extent: Extent,
+    marks: &'a Marks,
+    file: &'a Path,
+    folder: &'a Path,
+    job: &'a Job,
+}
 
 impl Volumes<'_> {
-    /// Makes a full backup of the machine's own disks and of `volumes`. These include its root volume, if it has one.
-    pub fn back_up_whole(
+    /// Copies a VM's root disk, and what else `extent` says, with `volumes`. These include its root volume, if it has one. A VM
+    /// that has only volumes needs no guest for it.
+    pub fn back_up(
         &self,
         vm: VmId,
         volumes: &[&DesiredVolume],
         disks: &DataDisks,
-        local: &Local,
+        extent: Extent,
+        parent: Option<&Parent>,
         job: &Job,
     ) -> Outcome<Backup> {
+        if volumes.is_empty() {
+            return Ok(self.hypervisor.copy(vm, extent, parent, job)?);
+        }
+        if extent == Extent::DisksAndMemory {
+            return Err(transient("the memory of a machine with volumes cannot be saved".into()));
+        }
         self.power_at_rest(vm)?;
-        let root = volumes.iter().find(|it| it.is_root()).map(|it| Root { volume: it.volume, pool: it.pool });
-        let open = self.hypervisor.open_volumes(vm)?;
-        self.in_scratch(&vm.to_string(), |file, folder| {
-            let file_of =
-                |it: &DesiredVolume| if it.is_root() { file.into() } else { folder.join(format!("{}.qcow2", it.name)) };
-            let (in_guest, closed): (Vec<&DesiredVolume>, Vec<_>) =
-                volumes.iter().partition(|it| open.contains(&it.volume));
-            let mut more: Vec<_> = in_guest
-                .iter()
-                .map(|it| DiskCopy { volume: Some(it.volume), bytes: it.bytes, to: file_of(it) })
-                .collect();
-            more.extend(root.is_none().then(|| DiskCopy { volume: None, bytes: 0, to: file.into() }));
-            let (consistency, mut disks) = match more.is_empty() && disks.list.is_empty() {
-                true => (Consistency::Off, Vec::new()),
-                false => self.hypervisor.copy_data_disks(vm, folder, &more, &mut || (), job)?,
-            };
-            closed.iter().try_for_each(|it| self.copy_closed(vm, it, local, &file_of(it), job))?;
-            let variables = match root {
-                Some(root) => self.variables(vm, root)?,
-                None => firmware_state::read(&self.dirs().paths(vm).disk)?,
-            };
-            variables.iter().try_for_each(|bytes| write_whole(&folder.join(VARIABLES), bytes))?;
-            let part = |it: &&DesiredVolume| -> Outcome<_> {
-                let bytes = qcow2::virtual_bytes(&file_of(it)).map_err(|e| failed("read", &file_of(it), e))?;
-                Ok(VolumePart { volume: it.volume, pool: it.pool, disk: DataDisk { name: it.name.clone(), bytes } })
-            };
-            for volume in volumes.iter().filter(|it| it.is_data_disk()) {
-                disks.push(part(volume)?.disk);
+        let marks = &self.marks(volumes, disks);
+        let mut link = parent.map(|it| Link { key: marks.key(it.digest), parent: it.digest });
+        for chain in self.chains(marks)? {
+            let names = chain.snapshots()?;
+            names.iter().filter(|name| chain.number_of(name).is_some()).try_for_each(|name| chain.delete(name))?;
+            link.take_if(|link| !names.contains(&chain.name_for(link.key)));
+        }
+        let has_data_disks = extent == Extent::Disks && !disks.list.is_empty();
+        let made = self.in_scratch(&vm.to_string(), |file, folder| {
+            Draft { host: *self, vm, volumes, has_data_disks, extent, marks, file, folder, job }.make(link)
+        });
+        if !made.as_ref().is_ok_and(|made| made.as_ref().is_some_and(|it| it.marks.is_some())) {
+            for chain in self.chains(marks)? {
+                if let Err(error) = chain.delete(&marks.snapshot) {
+                    tracing::warn!(%vm, %error, "the snapshot of a backup stays until the next backup");
+                }
             }
-            let volumes =
-                volumes.iter().filter(|it| !it.is_root() && !it.is_data_disk()).map(part).collect::<Outcome<_>>()?;
-            archive::append(file, folder, job)?;
-            job.must_end().map_or(Ok(()), |why| Err(transient(why.into())))?;
-            described(
-                file,
-                consistency,
-                None,
-                ImageParts { disks, volumes, uefi_variables: variables.is_some(), memory: false },
-            )
-        })
+        }
+        match made? {
+            Some(backup) => Ok(backup),
+            None => self.back_up(vm, volumes, disks, extent, None, job),
+        }
     }
 
-    fn copy_closed(&self, vm: VmId, volume: &DesiredVolume, local: &Local, to: &Path, job: &Job) -> Outcome<()> {
-        let image = self.image(volume.volume, volume.pool, volume.file_epoch);
-        if volume.pool.is_local() {
-            return Ok(local.copy(&image, to, job).map(drop)?);
+    /// Records the digest of the last backup, so that the next backup can be an increment of it.
+    pub fn backed_up(&self, vm: VmId, backup: &Backup, digest: Digest) -> Outcome<()> {
+        let key = backup.marks.as_ref().map_or(digest, |marks| marks.key(digest));
+        if self.hypervisor.power(vm)?.is_some() {
+            self.hypervisor.backed_up(vm, key)?;
         }
-        let (pool, name, place) =
-            (self.pool(volume.pool)?, snapshot_name(), Root { volume: volume.volume, pool: volume.pool });
-        let snapshot = Snapshot { image: &image, name: &name };
-        self.tidy(vm, place, None)?;
-        let exported = pool.snapshot(snapshot).and_then(|()| pool.export(snapshot, None, to, job));
-        self.tidy_after(vm, place, &name);
-        Ok(exported.map(drop)?)
+        let Some(marks) = &backup.marks else { return Ok(()) };
+        Ok(self.chains(marks)?.iter().try_for_each(|chain| chain.keep(&marks.snapshot, key))?)
     }
+
+    fn marks(&self, volumes: &[&DesiredVolume], disks: &DataDisks) -> Marks {
+        let of_volumes = volumes.iter().map(|it| format!("{} {} {} {}\n", it.name, it.volume, it.is_root(), it.bytes));
+        let of_disks = disks.list.iter().map(|(number, it)| format!("{} {number} {}\n", it.name, it.bytes));
+        let mut lines: Vec<_> = of_volumes.chain(of_disks).collect();
+        lines.sort();
+        let in_ceph = volumes.iter().filter(|it| !it.pool.is_local());
+        Marks {
+            layout: Digest::of(lines.concat().as_bytes()),
+            // A name never returns, so it always stands for the same content.
+            snapshot: format!(
+                "{SNAPSHOTS}{}",
+                SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |it| it.as_nanos())
+            ),
+            images: in_ceph.map(|it| (it.pool, self.image(it.volume, it.pool, 0))).collect(),
+        }
+    }
+
+    fn chains<'a>(&'a self, marks: &'a Marks) -> Outcome<Vec<Chain<'a>>> {
+        let chain = |(pool, image): &'a (StoragePoolId, String)| -> Outcome<_> {
+            Ok(Chain { pool: self.pool(*pool)?, image, prefix: SNAPSHOTS })
+        };
+        marks.images.iter().map(chain).collect()
+    }
+}
+
+impl Draft<'_> {
+    /// Returns `None` if a pool has lost the start of its increment after the other disks have become increments.
+    fn make(&self, mut link: Option<Link>) -> Outcome<Option<Backup>> {
+        let (host, job) = (&self.host, self.job);
+        let (local, in_ceph): (Vec<&DesiredVolume>, Vec<_>) = self.volumes.iter().partition(|it| it.pool.is_local());
+        let open = host.hypervisor.open_volumes(self.vm)?;
+        let (open, closed): (Vec<_>, Vec<_>) = local.into_iter().partition(|it| open.contains(&it.volume));
+        link.take_if(|_| !closed.is_empty() || self.extent != Extent::Disks);
+        let copied = self.copy_guest(&open, link)?;
+        link.take_if(|_| !copied.is_increment);
+        for volume in closed {
+            let image = host.image(volume.volume, volume.pool, volume.file_epoch);
+            host.pool(volume.pool)?.copy(&image, &self.file_of(volume), job)?;
+        }
+        for (volume, chain) in in_ceph.into_iter().zip(host.chains(self.marks)?) {
+            let start = link.map(|link| (chain.name_for(link.key), link.parent));
+            let since = start.as_ref().map(|(snapshot, parent)| Since { snapshot, parent: *parent });
+            let snapshot = Snapshot { image: chain.image, name: &self.marks.snapshot };
+            if chain.pool.export(snapshot, since, &self.file_of(volume), job)?.parent.is_some() != link.is_some() {
+                return Ok(None);
+            }
+        }
+        let parts = self.parts(copied.disks)?;
+        archive::append(self.file, self.folder, job)?;
+        job.must_end().map_or(Ok(()), |why| Err(transient(why.into())))?;
+        let backup = described(self.file, copied.consistency, link.map(|link| link.parent), parts)?;
+        Ok(Some(Backup { marks: (self.extent == Extent::Disks).then(|| self.marks.clone()), ..backup }))
+    }
+
+    /// Has the hypervisor copy the local disks, and takes the snapshots in Ceph at the same moment.
+    fn copy_guest(&self, open: &[&DesiredVolume], since: Option<Link>) -> Outcome<Copied> {
+        let (hypervisor, chains) = (self.host.hypervisor, self.host.chains(self.marks)?);
+        let mut more: Vec<_> =
+            open.iter().map(|it| DiskCopy { volume: Some(it.volume), to: self.file_of(it) }).collect();
+        more.extend(self.root().is_none().then(|| DiskCopy { volume: None, to: self.file.into() }));
+        let has_local_disks = self.has_data_disks || !more.is_empty();
+        let take = || take_snapshots(&chains, &self.marks.snapshot);
+        let only_snapshots = |consistency| Copied { consistency, disks: Vec::new(), is_increment: true };
+        let copied = once(take, |moment| match hypervisor.power(self.vm)? {
+            None if !has_local_disks => {
+                moment();
+                Ok(only_snapshots(Consistency::Off))
+            }
+            _ if !has_local_disks && chains.len() == 1 => Ok(only_snapshots(hypervisor.while_frozen(self.vm, moment)?)),
+            _ => {
+                let plan = CopyPlan { folder: self.folder, more: &more, since, pauses: !chains.is_empty() };
+                let copied = hypervisor.copy_disks(self.vm, &plan, moment, self.job)?;
+                let is_none_copied = copied.disks.is_empty() && more.is_empty();
+                Ok(if is_none_copied { only_snapshots(copied.consistency) } else { copied })
+            }
+        });
+        copied.map(|((), copied)| copied)
+    }
+
+    /// Adds the UEFI variables to the folder, and describes what that holds.
+    fn parts(&self, mut disks: Vec<DataDisk>) -> Outcome<ImageParts> {
+        let variables = match self.root() {
+            _ if self.extent != Extent::Disks => None,
+            Some(root) => self.host.variables(self.vm, root)?,
+            None => firmware_state::read(&self.host.dirs().paths(self.vm).disk)?,
+        };
+        variables.iter().try_for_each(|bytes| write_whole(&self.folder.join(VARIABLES), bytes))?;
+        let mut volumes = Vec::new();
+        for it in self.volumes.iter().filter(|it| !it.is_root()) {
+            let bytes = qcow2::virtual_bytes(&self.file_of(it)).map_err(|e| failed("read", &self.file_of(it), e))?;
+            let disk = DataDisk { name: it.name.clone(), bytes };
+            match it.is_data_disk() {
+                true => disks.push(disk),
+                false => volumes.push(VolumePart { volume: it.volume, pool: it.pool, disk }),
+            }
+        }
+        Ok(ImageParts { disks, volumes, uefi_variables: variables.is_some(), memory: false })
+    }
+
+    fn root(&self) -> Option<Root> {
+        self.volumes.iter().find(|it| it.is_root()).map(|it| Root { volume: it.volume, pool: it.pool })
+    }
+
+    fn file_of(&self, volume: &DesiredVolume) -> PathBuf {
+        if volume.is_root() { self.file.into() } else { self.folder.join(format!("{}.qcow2", volume.name)) }
+    }
+}
+
+/// Ceph's monitors commit about once a second, and the guest waits. So the snapshots are taken side by side.
+fn take_snapshots(chains: &[Chain], name: &str) -> Outcome<()> {
+    thread::scope(|scope| {
+        let takers: Vec<_> =
+            chains.iter().map(|it| scope.spawn(move || it.pool.snapshot(Snapshot { image: it.image, name }))).collect();
+        takers
+            .into_iter()
+            .try_for_each(|it| Ok(it.join().map_err(|_| transient("a snapshot was cut short".into()))??))
+    })
 }
 
 /// Takes a data disk or a volume out of a backup and its parents, into `folder` and for `user`. Returns its file, and the parents that it needs.

@@ -37,6 +37,14 @@ pub fn make(draft: &Path, bytes: u64, source: Option<&Chain>, user: User, job: &
 
 pub fn grow(volume: &Path, bytes: u64, user: User) -> Result<()> {
     lent(volume, user, |file| {
+        // A QEMU that was killed leaves the bitmaps of backups broken, and then the file cannot be resized.
+        if crate::qcow2::has_bitmaps(volume).map_err(failed("read", volume))? {
+            let (node, limit) = (alone(file), Some(GROW_LIMIT));
+            let info = output(Tool { files: vec![file], limit, ..tool(&["info", "--output=json", &node], user) })?;
+            for (name, _) in crate::qcow2::bitmaps_in(&info) {
+                run(Tool { files: vec![file], limit, ..tool(&["bitmap", "--remove", "--", &node, &name], user) })?;
+            }
+        }
         let resize = tool(&["resize", "-q", &alone(file), &bytes.to_string()], user);
         run(Tool { files: vec![file], limit: Some(GROW_LIMIT), ..resize })
     })
@@ -90,8 +98,12 @@ fn tool<'a>(arguments: &[&str], user: User) -> Tool<'a> {
 }
 
 fn run(tool: Tool) -> Result<()> {
+    output(tool).map(drop)
+}
+
+fn output(tool: Tool) -> Result<Vec<u8>> {
     Err(PoolError::Failed(match tool.run() {
-        Ok(ended) if ended.status.success() => return Ok(()),
+        Ok(ended) if ended.status.success() => return Ok(ended.stdout),
         Ok(ended) => format!("qemu-img {} ended with {}: {}", tool.arguments[0], ended.status, ended.stderr.trim()),
         Err(Cut::NotInstalled) => "qemu-img is not installed; install the package qemu-utils".into(),
         Err(Cut::Late | Cut::NoLease) => "qemu-img was not done in time".into(),

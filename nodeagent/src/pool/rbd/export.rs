@@ -24,6 +24,8 @@ use super::{
 const READ_BYTES: u64 = 4 << 20;
 /// Reads of one `qemu-io`. The progress is noted after each.
 const READS_AT_A_TIME: usize = 1024;
+/// From this size on, a diff takes longer than the question whether the image is empty.
+const LARGE_BYTES: u64 = 16 << 30;
 
 #[derive(Deserialize)]
 struct Extent {
@@ -63,7 +65,11 @@ fn whole(s: &Session, snapshot: Snapshot, file: &File, bytes: u64) -> Result<()>
 
 fn increment(s: &Session, snapshot: Snapshot, since: Since, file: &File, bytes: u64) -> Result<()> {
     let diff = ["diff", "--format", "json", &format!("--from-snap={}", since.snapshot), &s.name(snapshot)];
-    let changed: Vec<Extent> = parse(&s.run(s.long("rbd", &diff, 0))?.stdout)?;
+    // This diff asks each object, and so trusts no map of changes. It takes as long for an empty image as for a full one.
+    let changed: Vec<Extent> = match bytes >= LARGE_BYTES && image::is_unwritten(s, snapshot.image)? {
+        true => Vec::new(),
+        false => parse(&s.run(s.long("rbd", &diff, 0))?.stdout)?,
+    };
     let (parent, path, size) = (since.parent.to_string(), path_of(file), bytes.to_string());
     run(s, s.tool("qemu-img", &["create", "-q", "-f", "qcow2", &path, &size]), file)?;
     let reads: Vec<Extent> = changed.iter().flat_map(pieces).collect();

@@ -105,6 +105,29 @@ pub fn snapshot(s: &Session, snapshot: Snapshot) -> Result<()> {
     }
 }
 
+pub fn rename_snapshot(s: &Session, snapshot: Snapshot, name: &str) -> Result<()> {
+    fence::spare_guest(s, snapshot.image)?;
+    Ok(s.change(&["snap", "rename", &s.name(snapshot), &s.name(Snapshot { name, ..snapshot })])?)
+}
+
+/// Returns whether an image that is no clone has had no object at any snapshot. Its object maps tell that at once.
+pub fn is_unwritten(s: &Session, image: &str) -> Result<bool> {
+    #[derive(Deserialize)]
+    struct Usage {
+        images: Vec<Used>,
+    }
+    #[derive(Deserialize)]
+    struct Used {
+        used_size: u64,
+    }
+    if existing(s, image)?.parent.is_some() {
+        return Ok(false);
+    }
+    let usage: Usage =
+        super::session::parse(&s.run(s.long("rbd", &["du", "--format", "json", &s.name(image)], 0))?.stdout)?;
+    Ok(!usage.images.is_empty() && usage.images.iter().all(|it| it.used_size == 0))
+}
+
 pub fn last_deletion(s: &Session, image: &str) -> Result<u64> {
     let said = unless(Errno::ENOENT, s.run(s.tool("rbd", &["image-meta", "get", &s.name(image), LAST_DELETION])))?;
     said.map_or(Ok(0), |said| super::session::parse(&said.stdout))

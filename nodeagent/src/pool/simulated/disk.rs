@@ -63,11 +63,6 @@ impl Disk {
         log::decide(&self.dir, |state| Ok((None, state.image(&self.image)?.data.number)))
     }
 
-    /// Returns the file that the guest's hypervisor makes of the image.
-    pub(crate) fn copy(&self, bytes: u64) -> Result<Vec<u8>> {
-        Ok(super::file::bytes(bytes, self.last_number()?, None))
-    }
-
     fn place(&self) -> Place {
         Place { dir: self.dir.clone(), host: self.host.clone() }
     }

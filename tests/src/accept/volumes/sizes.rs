@@ -52,7 +52,7 @@ pub(super) fn migration(site: &mut Site) -> Result<Seen> {
 }
 
 /// Times the small case (0) and the large one (1) in turn, and judges the ratio of their medians.
-fn compare(most: f64, mut time: impl FnMut(usize) -> Result<Duration>) -> Result<(bool, String)> {
+pub(super) fn compare(most: f64, mut time: impl FnMut(usize) -> Result<Duration>) -> Result<(bool, String)> {
     let mut times = [Vec::new(), Vec::new()];
     for turn in TURNS {
         times[turn].push(time(turn)?);

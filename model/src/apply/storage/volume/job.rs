@@ -30,7 +30,9 @@ impl State {
         if let Some(reason) = self.unfit_for(job, host) {
             return Err(Rejection::NoRoom { node: host.name.clone(), reason: reason.into() });
         }
-        let job = StorageJob { placement: Some(Placement { node, epoch: m.index }), retry_at: None, ..job.clone() };
+        let (placement, placed_at) =
+            (Some(Placement { node, epoch: m.index }), self.knows(crate::level::INCREMENTS).then_some(m.now));
+        let job = StorageJob { placement, placed_at, retry_at: None, ..job.clone() };
         self.put_job(id, Some(job));
         Ok(Reply::Node(node))
     }
@@ -168,9 +170,16 @@ impl State {
         snapshot: Option<VolumeSnapshotId>,
     ) -> Result<ImageId, Failure> {
         let is_plausible = |bytes| (1..=MOST_BYTES).contains(&bytes);
-        if made.parent.is_some() || !is_plausible(made.size_bytes) || !is_plausible(made.virtual_bytes) {
+        let may_have_parent = snapshot.is_none() && self.knows(crate::level::INCREMENTS);
+        if (made.parent.is_some() && !may_have_parent)
+            || !is_plausible(made.size_bytes)
+            || !is_plausible(made.virtual_bytes)
+        {
             return Err(unexpected());
         }
+        let parent = made.parent.map(|digest| self.parent_of(self.backups_of_volume(of.id), digest, made));
+        // The next attempt makes a full backup.
+        let parent = parent.transpose().map_err(|refusal| (refusal.to_string(), false))?.map(|image| image.id);
         let refused = |refusal: Rejection| (refusal.to_string(), true);
         let id = ImageId(self.cluster().last_image + 1);
         // No name of a user has a colon.
@@ -207,6 +216,7 @@ impl State {
                 volume: of.id,
                 consistency: self.consistency_of(of, made.consistency),
                 snapshot,
+                parent,
             }),
         };
         if image.is_listed() {

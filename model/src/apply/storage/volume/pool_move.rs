@@ -51,15 +51,25 @@ impl State {
         if let Some(why) = self.rebuilding_is_open() {
             return Err(Rejection::Stale(format!("no volume is moved now: {why}")));
         }
-        self.has_room_for_volumes(m, row.tenant, pool, row.wanted_bytes, 1)?;
-        match vm.and_then(|vm| vm.placement) {
-            Some(host) if pool.is_local() => self.has_room_on(host.node, row.wanted_bytes),
+        self.has_room_for_successor(m, row, pool, row.wanted_bytes)
+    }
+
+    pub(super) fn has_room_for_successor(
+        &self,
+        m: EntryContext,
+        row: &Volume,
+        pool: StoragePoolId,
+        bytes: u64,
+    ) -> Result<(), Rejection> {
+        self.has_room_for_volumes(m, row.tenant, pool, bytes, 1)?;
+        match row.vm().and_then(|vm| self.vms.get(&vm)?.placement) {
+            Some(host) if pool.is_local() => self.has_room_on(host.node, bytes),
             Some(host) => self.must_reach(host.node, pool),
             None => Ok(()),
         }
     }
 
-    fn may_be_written(&self, row: &Volume) -> bool {
+    pub(super) fn may_be_written(&self, row: &Volume) -> bool {
         let is_idle = |it: VolumeAttachment| {
             let vm = self.vms.get(&it.vm);
             it.state == AttachState::Attached
@@ -104,7 +114,16 @@ impl State {
             }
             return self.put_volume(old);
         }
-        let mut new = self.new_volume(m, old.tenant, pool, old.wanted_bytes, VolumeSource::Image(backup));
+        let new = self.new_volume(m, old.tenant, pool, old.wanted_bytes, VolumeSource::Image(backup));
+        let told =
+            format!("it was moved to storage pool {}, as {}; delete it when that works", self.pool_name(pool), new.id);
+        old.reason = self.reason(ReasonCode::Detached, told);
+        self.pass_on_volume(m, old, new);
+    }
+
+    /// Stores both. `new` gets the name of `old`, its labels, its backup schedule and its place in its machine.
+    pub(super) fn pass_on_volume(&mut self, m: EntryContext, mut old: Volume, mut new: Volume) {
+        new.disk_number = old.disk_number;
         new.attachment = old.attachment.map(|it| VolumeAttachment { revision: m.index, ..it });
         (new.name, new.serial, new.backups) = (old.name.clone(), old.serial.clone(), std::mem::take(&mut old.backups));
         // A long id names only its own volume.
@@ -113,9 +132,7 @@ impl State {
         } else {
             old.name = self.suffixed_volume_name(old.tenant, &old.name, old.id);
         }
-        let told =
-            format!("it was moved to storage pool {}, as {}; delete it when that works", self.pool_name(pool), new.id);
-        (old.attachment, old.successor, old.reason) = (None, Some(new.id), self.reason(ReasonCode::Detached, told));
+        (old.attachment, old.successor) = (None, Some(new.id));
         let labels = self.labels_of(&Thing::new(Noun::Volume, old.id.0)).cloned().unwrap_or_default();
         let (thing, tenant) = (Thing::new(Noun::Volume, new.id.0), new.tenant);
         self.put_volume(old);

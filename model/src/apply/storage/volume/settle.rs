@@ -39,6 +39,7 @@ impl State {
         self.follow_machine(&mut row);
         self.follow_stage(m, &mut row);
         self.cancel_disturbed_move(&mut row);
+        row.backs_up_full &= row.backs_up;
         if !self.must_move(&row) {
             // The copy is true only as long as no guest may open the file.
             row.parcel = None;
@@ -285,5 +286,15 @@ impl State {
 }
 
 fn new_job(id: JobId, pool: StoragePoolId, work: Work, only_on: Option<NodeId>) -> StorageJob {
-    StorageJob { id, pool, work, only_on, placement: None, attempts: 0, retry_at: None, reason: Reason::default() }
+    StorageJob {
+        id,
+        pool,
+        work,
+        only_on,
+        placement: None,
+        attempts: 0,
+        retry_at: None,
+        reason: Reason::default(),
+        placed_at: None,
+    }
 }

@@ -1,0 +1,70 @@
+//! `volume revert`: a new volume from a snapshot takes a volume's place, and that one is retired.
+//!
+//! No image is rolled back, so a job that runs late cannot destroy newer data (ADR 0096). Later snapshots stay usable.
+
+use crate::{
+    Cause, Reason, Rejection, Reply, Stage, State, Volume, VolumeId, VolumeSnapshotId, VolumeSource,
+    apply::{Applied, EntryContext, check},
+};
+
+impl State {
+    pub(super) fn revert_volume(&mut self, m: EntryContext, id: VolumeId, snapshot: VolumeSnapshotId) -> Applied {
+        let old = self.visible::<Volume>(m, id)?.clone();
+        let source = VolumeSource::Snapshot(snapshot);
+        let (least, home) = self.check_source(m, old.tenant, source)?;
+        let formers: Vec<Volume> = self.former_volumes(&old).cloned().collect();
+        let is_own = |of: VolumeId| of == id || formers.iter().any(|it| it.id == of);
+        if let Some(other) = self.volume_snapshots.get(&snapshot).filter(|it| !is_own(it.volume)) {
+            let allowed = format!("a snapshot of {}; 'volume create --from-snapshot' takes any", old.name);
+            return Err(check::invalid("snapshot", &other.name, allowed));
+        }
+        if let Some(home) = home.filter(|home| !home.is_local() && *home != old.pool) {
+            let (name, home) = (&old.name, self.pool_name(home));
+            return Err(
+                Cause::Snapshot.refusal(format!("the snapshot is in storage pool {home}; move {name} back first"))
+            );
+        }
+        let bytes = old.wanted_bytes.max(least);
+        self.check_revert(&old)?;
+        self.has_room_for_successor(m, &old, old.pool, bytes)?;
+        if let Some(vm) = old.vm().filter(|_| old.is_data_disk()) {
+            self.vms.update(&vm, |vm| vm.backups.outdate());
+        }
+        let new = self.new_volume(m, old.tenant, old.pool, bytes, source);
+        let successor = new.id;
+        self.pass_on_volume(m, Volume { stage: Stage::Deleting, reason: Reason::default(), ..old }, new);
+        // The retired row goes at once if it has no snapshots, and the earlier ones must still lead here.
+        formers.into_iter().for_each(|it| self.put_volume(Volume { successor: Some(successor), ..it }));
+        Ok(Reply::Volume(successor))
+    }
+
+    fn check_revert(&self, row: &Volume) -> Result<(), Rejection> {
+        let (name, vm) = (&row.name, row.vm().and_then(|vm| self.vms.get(&vm)));
+        if let Some(vm) = vm.filter(|_| row.is_root()) {
+            let remedy = "'backup restore --in-place' takes it back to a backup or snapshot of its own";
+            return Err(Cause::Volume.refusal(format!("volume {name} is the root disk of {}; {remedy}", vm.name)));
+        }
+        if let Some(vm) = vm.filter(|vm| vm.protected && row.is_data_disk()) {
+            return Err(Cause::Volume.refusal(format!("volume {name} is a disk of {}, which is protected", vm.name)));
+        }
+        if matches!(row.stage, Stage::Creating | Stage::Deleting) {
+            return Err(Cause::Volume.refusal(format!("volume {name} is {}; it has to be ready", row.stage)));
+        }
+        if self.may_be_written(row) {
+            let why = format!("a guest may have volume {name} open; stop its machine or detach it, and wait for that");
+            return Err(Cause::NotStopped.refusal(why));
+        }
+        if row.backs_up || self.job_of(row.id).is_some() || vm.is_some_and(|vm| vm.backups.pending().is_some()) {
+            return Err(Cause::Busy.refusal(format!("volume {name} is being changed or copied; revert it afterwards")));
+        }
+        self.rebuilding_is_open()
+            .map_or(Ok(()), |why| Err(Rejection::Stale(format!("no volume is reverted now: {why}"))))
+    }
+
+    /// Iterates over the volumes whose place this one has taken, by moves and reverts.
+    pub fn former_volumes<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = &'a Volume> {
+        // A successor has a higher id, so this ends.
+        let successors = move |it: &Volume| std::iter::successors(it.successor, |id| self.volumes.get(id)?.successor);
+        self.owned::<Volume>(volume.tenant).filter(move |it| successors(it).any(|id| id == volume.id))
+    }
+}
