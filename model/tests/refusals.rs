@@ -25,6 +25,7 @@ mod gateways;
 mod hardware;
 mod health_table;
 mod images;
+mod increments;
 mod invoices;
 mod labels;
 mod launch;

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Parts under way at once. Each takes 32 MiB of memory at most.
-const PARTS: usize = 3;
+pub(crate) const PARTS: usize = 3;
 /// Limits an index when it is unpacked. It takes 8 MiB for each TiB.
 pub(crate) const MOST_INDEX_BYTES: u64 = 128 << 20;
 /// A larger file's index could be too large for one request.
@@ -42,6 +42,9 @@ pub struct File {
     pub blake3: String,
     pub index: Part,
     pub stored_bytes: u64,
+    /// As [`OffsiteIndex::folders`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub folders: BTreeMap<String, u64>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -49,6 +52,31 @@ pub struct Part {
     pub version: String,
     /// Of the plain bytes.
     pub blake3: String,
+}
+
+impl Part {
+    /// Returns the version as a bucket without versions lists it.
+    pub(crate) fn version_id(&self) -> &str {
+        if self.version.is_empty() { "null" } else { &self.version }
+    }
+}
+
+/// The objects of a folder, each with the ids and lengths of its versions, the oldest last.
+pub(crate) struct Listed(BTreeMap<String, Vec<(String, u64)>>);
+
+impl Listed {
+    pub fn has(&self, name: &str, part: &Part) -> bool {
+        let is_it = |(id, _): &(String, u64)| *id == part.version || id == part.version_id();
+        self.0.get(name).is_some_and(|versions| versions.iter().any(is_it))
+    }
+
+    pub fn oldest(&self, name: &str) -> Option<(String, u64)> {
+        self.0.get(name)?.last().cloned()
+    }
+
+    pub fn objects(&self) -> u64 {
+        self.0.len() as u64
+    }
 }
 
 impl File {
@@ -60,12 +88,13 @@ impl File {
             blake3: digest.to_string(),
             index: Part { version: row.index.version.clone(), blake3: row.index.digest.to_string() },
             stored_bytes: row.index.stored_bytes,
+            folders: row.index.folders.clone(),
         }
     }
 
     pub fn recorded(&self) -> OffsiteIndex {
         let (version, digest) = (self.index.version.clone(), self.index.blake3.parse().unwrap_or_default());
-        OffsiteIndex { version, digest, stored_bytes: self.stored_bytes }
+        OffsiteIndex { version, digest, stored_bytes: self.stored_bytes, folders: self.folders.clone() }
     }
 
     /// Decrypts the file's key with one of the cloud's keys.
@@ -75,8 +104,22 @@ impl File {
         Ok(String::from_utf8(key.with_context(|| format!("no cloud key opens the key of {}", self.folder))?)?)
     }
 
-    pub fn parts(&self) -> u64 {
+    fn parts(&self) -> u64 {
         self.bytes.div_ceil(OBJECT_BYTES)
+    }
+
+    /// Returns whether the file is stored as pieces that other files may share, and not as plain parts.
+    pub fn is_shared(&self) -> bool {
+        !self.folders.is_empty()
+    }
+
+    /// Returns whether one of its folders has too few objects, given the count of each.
+    pub fn lacks_objects(&self, counted: &BTreeMap<String, u64>) -> bool {
+        let lacks = |folder: &String, objects: u64| counted.get(folder).is_none_or(|there| *there < objects);
+        match self.is_shared() {
+            true => self.folders.iter().any(|(folder, objects)| lacks(folder, *objects)),
+            false => lacks(&self.folder, self.parts() + 1),
+        }
     }
 }
 
@@ -111,6 +154,17 @@ pub(crate) fn decode(stored: &[u8], key: &dyn age::Identity, most: u64) -> Resul
     Ok(plain)
 }
 
+/// Decodes an object, and checks that it is this part.
+async fn open(name: &str, stored: Bytes, part: &Part, key: &str, most: u64) -> Result<Bytes> {
+    let (name, blake3, key) = (name.to_owned(), part.blake3.clone(), identity(key)?);
+    spawn_blocking(move || {
+        let plain = decode(&stored, &key, most).map_err(|why| Damage(format!("{name} cannot be decrypted ({why})")))?;
+        ensure!(Digest::of(&plain).to_string() == blake3, Damage(format!("{name} holds another part")));
+        Ok(plain.into())
+    })
+    .await?
+}
+
 impl Store {
     /// Names a part, or without a number the index.
     pub(crate) fn object(&self, file: &File, number: Option<u64>) -> String {
@@ -122,6 +176,16 @@ impl Store {
         )
     }
 
+    pub(crate) async fn listed(&self, folder: &str) -> Result<Listed> {
+        let mut objects = BTreeMap::<_, Vec<_>>::new();
+        for it in self.s3.versions(&format!("{}{folder}/", self.prefix("data"))).await? {
+            if it.bytes > 0 && !it.is_archived {
+                objects.entry(it.key).or_default().push((it.id, it.bytes));
+            }
+        }
+        Ok(Listed(objects))
+    }
+
     /// Uploads the parts that the folder lacks, then the index. So any host can continue an upload. `read` is called in order.
     pub async fn upload<F: Future<Output = Result<Bytes>>>(
         &self,
@@ -130,13 +194,11 @@ impl Store {
         read: impl Fn(Range<u64>) -> F,
     ) -> Result<File> {
         ensure!(file.bytes <= MOST_BYTES, "the off-site store takes files of at most 6 TiB");
-        let versions = self.s3.versions(&format!("{}{}/", self.prefix("data"), file.folder)).await?;
-        let there: BTreeMap<_, _> =
-            versions.iter().filter(|it| it.bytes > 0).map(|it| (it.key.clone(), (it.id.clone(), it.bytes))).collect();
+        let there = self.listed(&file.folder).await?;
         let to = identity(key)?.to_public();
         let put = |number: Option<u64>, plain: Bytes| {
             let (name, to) = (self.object(file, number), to.clone());
-            let there = number.and_then(|_| there.get(&name).cloned());
+            let there = number.and_then(|_| there.oldest(&name));
             async move {
                 let is_there = there.is_some();
                 let work = move || {
@@ -187,20 +249,20 @@ impl Store {
         .await
     }
 
-    async fn get(&self, name: String, part: Part, key: &str, most: u64) -> Result<Bytes> {
-        let stored = match self.s3.get_version(&name, &part.version).await? {
-            // A copy of a bucket has other versions.
-            None => self.s3.get_version(&name, "").await?,
-            found => found,
-        };
-        let (stored, key) = (stored.ok_or_else(|| Damage(format!("{name} is missing")))?, identity(key)?);
-        spawn_blocking(move || {
-            let plain =
-                decode(&stored, &key, most).map_err(|why| Damage(format!("{name} cannot be decrypted ({why})")))?;
-            ensure!(Digest::of(&plain).to_string() == part.blake3, Damage(format!("{name} holds another part")));
-            Ok(plain.into())
-        })
-        .await?
+    pub(crate) async fn get(&self, name: String, part: Part, key: &str, most: u64) -> Result<Bytes> {
+        if let Some(stored) = self.s3.get_version(&name, &part.version).await? {
+            return open(&name, stored, &part, key, most).await;
+        }
+        // A copy of a bucket has other versions, and its objects may have been overwritten since.
+        let mut outcome = Err(Damage(format!("{name} is missing")).into());
+        for version in self.s3.versions_of(&name).await?.into_iter().rev() {
+            let Some(stored) = self.s3.get_version(&name, &version.id).await? else { continue };
+            outcome = open(&name, stored, &part, key, most).await;
+            if outcome.is_ok() {
+                break;
+            }
+        }
+        outcome
     }
 
     async fn index(&self, file: &File, key: &str) -> Result<Vec<Part>> {
@@ -209,7 +271,7 @@ impl Store {
         )?)
     }
 
-    /// Streams the file from an offset. Each part is verified before it is passed on.
+    /// Streams a file of plain parts from an offset. Each part is verified before it is passed on.
     pub async fn read<'a>(
         &'a self,
         file: &'a File,
@@ -224,8 +286,11 @@ impl Store {
         Ok(stream::iter(parts).map(get).buffered(PARTS))
     }
 
-    /// Reads the file, gives each part to `take`, and checks the digest of the whole.
+    /// Reads and checks the whole file. `take` gets the parts of a plain one.
     pub async fn verify(&self, file: &File, key: &str, mut take: impl FnMut(&[u8])) -> Result<()> {
+        if file.is_shared() {
+            return self.gather(file, key, None, &0.into()).await;
+        }
         let (mut parts, mut whole) = (self.read(file, key, 0).await?, blake3::Hasher::new());
         while let Some(part) = parts.try_next().await? {
             whole.update(&part);
@@ -235,28 +300,36 @@ impl Store {
         Ok(())
     }
 
+    /// Lists the objects that a file needs beside its index: each one's name, what identifies it, and its key.
+    async fn objects(&self, file: &File, key: &str) -> Result<Vec<(String, Part, String)>> {
+        if file.is_shared() {
+            return self.shared_objects(file, key).await;
+        }
+        let parts = (0..).zip(self.index(file, key).await?);
+        Ok(parts.map(|(at, part)| (self.object(file, Some(at)), part, key.into())).collect())
+    }
+
     /// Checks that the bucket lists each part, without reading them.
     pub async fn check(&self, file: &File, key: &str) -> Result<()> {
-        let versions = self.s3.versions(&format!("{}{}/", self.prefix("data"), file.folder)).await?;
-        let there: std::collections::BTreeSet<_> = versions.iter().map(|it| (&*it.key, &*it.id)).collect();
-        for (at, part) in (0..).zip(self.index(file, key).await?) {
-            let name = self.object(file, Some(at));
-            if !there.contains(&(&name, if part.version.is_empty() { "null" } else { &part.version })) {
-                self.get(name, part, key, OBJECT_BYTES).await?;
+        let mut there = self.listed(&file.folder).await?;
+        for folder in file.folders.keys().filter(|it| **it != file.folder).cloned().collect::<Vec<_>>() {
+            there.0.extend(self.listed(&folder).await?.0);
+        }
+        for (name, part, key) in self.objects(file, key).await? {
+            if !there.has(&name, &part) {
+                self.get(name, part, &key, OBJECT_BYTES).await?;
             }
         }
         Ok(())
     }
 
     pub async fn extend_lock(&self, file: &File, key: &str, until: Lock) -> Result<()> {
-        let parts: Vec<_> =
-            (0..).map(Some).zip(self.index(file, key).await?).chain([(None, file.index.clone())]).collect();
-        let extend = |(number, part): (Option<u64>, Part)| async move {
-            let (name, version) =
-                (self.object(file, number), if part.version.is_empty() { "null" } else { &part.version });
-            ensure!(self.s3.extend_lock(&name, version, until).await?, Damage(format!("{name} is missing")));
+        let mut objects = self.objects(file, key).await?;
+        objects.push((self.object(file, None), file.index.clone(), String::new()));
+        let extend = |(name, part, _): (String, Part, String)| async move {
+            ensure!(self.s3.extend_lock(&name, part.version_id(), until).await?, Damage(format!("{name} is missing")));
             Ok(())
         };
-        stream::iter(parts).map(extend).buffer_unordered(REQUESTS).try_collect().await
+        stream::iter(objects).map(extend).buffer_unordered(REQUESTS).try_collect().await
     }
 }

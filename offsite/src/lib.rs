@@ -3,6 +3,7 @@
 //! ```text
 //! trefoil-1/points/CLOUD/TIME-EPOCH-KEY.zst.age   signed; names a quorum backup and a catalogue of files
 //! trefoil-1/data/CLOUD/FOLDER/NUMBER.zst.age      a file, in parts; index.zst.age has their versions and digests
+//! trefoil-1/data/CLOUD/FOLDER/part-HASH.zst.age   a backup's new pieces; list-HASH.zst.age says where all of them are
 //! trefoil-1/epochs/CLOUD/EPOCH.pem                proves that a quorum was rebuilt
 //! trefoil-1/epochs/CLOUD/reclaim-NUMBER.json      signed; gives up other histories
 //! ```
@@ -20,6 +21,7 @@ mod file;
 mod history;
 mod point;
 pub mod s3;
+mod shared;
 mod sweep;
 mod usage;
 
@@ -59,6 +61,9 @@ pub struct Order {
     /// The file's key, in the clear.
     pub key: String,
     pub work: Work,
+    /// The files whose pieces an upload may reuse, each with its key.
+    #[serde(default)]
+    pub bases: Vec<(File, String)>,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]

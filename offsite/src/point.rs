@@ -82,13 +82,13 @@ impl Catalogue {
                 name: image.name.clone(),
                 of: machine.or(image.spec.as_ref().map(|it| &it.name)).unwrap_or(&image.volume_name).clone(),
                 taken_at: moment_text(model::offsite::taken_at(image).0),
-                parent: image.backup.and_then(|of| Some(of.parent?.to_string())),
+                parent: image.parent().map(|id| id.to_string()),
                 file: File::of(image.digest, image.size_bytes, state.offsite_files().get(&image.digest)?),
             })
         };
         Self {
             images: state.images().values().filter(is_whole).filter_map(entry).collect(),
-            folders: state.offsite_files().values().map(|file| file.folder.clone()).collect(),
+            folders: state.offsite_files().values().flat_map(model::OffsiteFile::folders).cloned().collect(),
         }
     }
 }

@@ -43,6 +43,7 @@ mod moving;
 mod networks;
 mod offsite;
 mod offsite_restores;
+mod offsite_sharing;
 mod partial_failures;
 mod people;
 mod probe;

@@ -62,7 +62,13 @@ impl Core {
 
     /// Has a host make one request to the bucket, with its own routes and certificate authorities.
     pub async fn probe_bucket_from(&self, node: NodeId, access: &Access) -> Result<()> {
-        let order = Order { access: access.clone(), file: Default::default(), key: String::new(), work: Work::Probe };
+        let order = Order {
+            access: access.clone(),
+            file: Default::default(),
+            key: String::new(),
+            work: Work::Probe,
+            bases: Vec::new(),
+        };
         let mut answers = self.order_transfer(node, &order).await?;
         loop {
             let answer = answers.message().await.map_err(ApiError::from)?.context("it does not answer")?;

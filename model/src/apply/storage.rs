@@ -4,6 +4,7 @@ pub(super) mod backup;
 pub(super) mod chain;
 pub(super) mod image;
 mod offsite;
+mod offsite_sharing;
 pub(super) mod pending_image;
 pub(super) mod pool;
 mod practice;

@@ -112,8 +112,23 @@ pub struct OffsiteFile {
 pub struct OffsiteIndex {
     pub version: String,
     pub digest: Digest,
-    /// Of all parts.
+    /// Of the parts in its own folder.
     pub stored_bytes: u64,
+    /// The folders that hold its pieces, its own too, each with its count of objects (ADR 0141). During the upload, those that it
+    /// may use. Empty for a file of plain parts.
+    pub folders: BTreeMap<String, u64>,
+}
+
+impl OffsiteIndex {
+    /// Limits the folders of a stored file, and so the size of its row.
+    pub const MAX_FOLDERS: usize = 64;
+}
+
+impl OffsiteFile {
+    /// Iterates over the folders that must stay in the bucket for it.
+    pub fn folders(&self) -> impl Iterator<Item = &String> {
+        self.index.folders.keys().chain([&self.folder])
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -44,7 +44,7 @@ pub(super) fn transfer(host: Arc<Host>, order: Order) -> ReceiverStream<Result<C
     ReceiverStream::new(answers)
 }
 
-async fn work(host: &Host, Order { access, file, key, work }: &Order, moved: &AtomicU64) -> Result<File> {
+async fn work(host: &Host, Order { access, file, key, work, bases }: &Order, moved: &AtomicU64) -> Result<File> {
     let store = Store::of(access.bucket()?.patient(), &host.cluster);
     if matches!(work, Work::Probe) {
         return store.probe().await.map(|()| file.clone());
@@ -56,7 +56,12 @@ async fn work(host: &Host, Order { access, file, key, work }: &Order, moved: &At
                 moved.store(range.start, Relaxed);
                 read(host, digest, range)
             };
-            let uploaded = store.upload((file, key), (lock, bytes_per_second), read).await;
+            let uploaded = if file.is_shared() {
+                Box::pin(store.upload_shared((file, key), (bases, scratch(host)?), (lock, bytes_per_second), read))
+                    .await
+            } else {
+                store.upload((file, key), (lock, bytes_per_second), read).await
+            };
             if uploaded.as_ref().is_err_and(anyhow::Error::is::<Damage>) {
                 let images = host.images.clone();
                 spawn_blocking(move || images.scrub(digest)).await?.ok();
@@ -69,16 +74,26 @@ async fn work(host: &Host, Order { access, file, key, work }: &Order, moved: &At
             let Begun::Writing(mut incoming) = images::resume(&host.images, digest, file.bytes).await? else {
                 return Ok(file.clone());
             };
-            let mut parts = store.read(file, key, incoming.offset()).await?;
-            while let Some(part) = parts.try_next().await? {
-                incoming = spawn_blocking(move || incoming.write(&part).map(|()| incoming)).await??;
-                moved.store(incoming.offset(), Relaxed);
+            if file.is_shared() {
+                store.gather(file, key, Some(incoming.in_any_order()?), moved).await?;
+            } else {
+                let mut parts = store.read(file, key, incoming.offset()).await?;
+                while let Some(part) = parts.try_next().await? {
+                    incoming = spawn_blocking(move || incoming.write(&part).map(|()| incoming)).await??;
+                    moved.store(incoming.offset(), Relaxed);
+                }
             }
             images::finish(incoming).await?;
             host.images.touch(digest);
         }
     }
     Ok(file.clone())
+}
+
+/// Makes an empty file that has no name, and so is gone when it is closed.
+fn scratch(host: &Host) -> Result<std::fs::File> {
+    let workplace = host.pools.local.workplace()?;
+    Ok(std::fs::File::options().read(true).write(true).create_new(true).open(workplace.folder.join("pieces"))?)
 }
 
 /// Reads from this host's copy, which may be in its own bucket.

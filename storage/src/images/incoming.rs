@@ -106,6 +106,16 @@ impl Incoming {
         self.catch_up((behind.div_ceil(to_come.max(1)) + 1).saturating_mul(bytes.len() as u64))
     }
 
+    /// Returns the file to a caller who fills all of it, in any order. `finish` then hashes it from its start.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn in_any_order(&mut self) -> Result<File> {
+        self.hasher.reset();
+        self.offset = self.size_bytes;
+        self.file.try_clone().map_err(io_error("open", &self.path))
+    }
+
     /// Hashes up to `most` of the bytes that are in the file but not hashed yet.
     fn catch_up(&mut self, most: u64) -> Result<()> {
         let (until, mut buffer) = (self.hasher.count().saturating_add(most).min(self.offset), vec![0; READ_BYTES]);

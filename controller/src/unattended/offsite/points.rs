@@ -92,7 +92,7 @@ impl Keeper<'_> {
             self.note(OffsiteNews::Usage(OffsiteUsage { at, bytes, versions })).await?;
         }
         for file in files {
-            if folders.get(&file.folder).is_none_or(|objects| *objects <= file.parts()) {
+            if file.lacks_objects(&folders) {
                 // One short list must not cause an upload of everything.
                 let Ok(key) = file.open_key(&opened.keys) else { continue };
                 let Err(error) = opened.store.check(&file, &key).await else { continue };
@@ -133,7 +133,9 @@ impl Keeper<'_> {
         if is_shared || self.row().is_unsettled {
             return Ok(());
         }
-        self.read(|state| state.offsite_files().values().for_each(|file| _ = unknown.remove(&file.folder)));
+        self.read(|state| {
+            state.offsite_files().values().flat_map(OffsiteFile::folders).for_each(|it| _ = unknown.remove(it));
+        });
         let (now, kept) = (self.now().0, opened.config.lock_millis.max((self.interval() * SELDOM).as_millis() as u64));
         opened.store.sweep(&opened.reader, unknown.into_keys().collect(), now.saturating_sub(kept), now).await
     }

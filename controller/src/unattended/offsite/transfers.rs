@@ -155,8 +155,10 @@ impl Keeper<'_> {
 
     /// Has a host do the work, and records the damage that it finds.
     pub(super) async fn transfer(&self, opened: &Opened, node: NodeId, file: &File, work: Work) -> Result<File> {
+        let bases = self.read(|state| if let Work::Upload { .. } = work { bases_of(state, file) } else { Vec::new() });
+        let bases = bases.into_iter().filter_map(|it| it.open_key(&opened.keys).ok().map(|key| (it, key))).collect();
         let order =
-            Order { access: opened.access.clone(), key: file.open_key(&opened.keys)?, file: file.clone(), work };
+            Order { access: opened.access.clone(), key: file.open_key(&opened.keys)?, file: file.clone(), work, bases };
         let silent = "the host does not answer";
         let mut answers = timeout(SILENCE, self.core.order_transfer(node, &order)).await.ok().context(silent)??;
         let (mut told, digest) = ((Instant::now(), 0), file.blake3.parse().unwrap_or_default());
@@ -187,4 +189,11 @@ impl Keeper<'_> {
             }
         }
     }
+}
+
+/// Lists the files whose pieces an upload may reuse. Only the folders in its own row are safe from sweeps.
+fn bases_of(state: &State, file: &File) -> Vec<File> {
+    let bases = state.offsite_bases(file.blake3.parse().unwrap_or_default()).into_iter();
+    let bases = bases.filter(|(_, row)| row.folders().all(|it| file.folders.contains_key(it)));
+    bases.filter_map(|(digest, _)| file_of(state, digest)).collect()
 }

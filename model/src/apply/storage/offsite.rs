@@ -122,10 +122,10 @@ impl State {
                 }
                 let (folder, sealed_key) = (format!("{}-{unique}", m.now.0), sealed_key.clone());
                 let locked_until = store.config.locked_until(m.now);
-                self.offsite_files.put(
-                    *digest,
-                    OffsiteFile { folder, sealed_key, locked_until, since: m.index, ..OffsiteFile::default() },
-                );
+                let mut file =
+                    OffsiteFile { folder, sealed_key, locked_until, since: m.index, ..OffsiteFile::default() };
+                file.index.folders = self.folders_for_upload(*digest, &file.folder);
+                self.offsite_files.put(*digest, file);
             }
             OffsiteNews::File { digest, folder, news } => return self.note_file(m, *digest, folder, news),
             OffsiteNews::Usage(usage) => store.usage = Some(*usage),
@@ -173,6 +173,9 @@ impl State {
         }
         if file.stage != before {
             (file.since, file.moved_bytes) = (m.index, 0);
+        }
+        if before == OffsiteStage::Stored && file.stage != before {
+            self.doubt_sharers(m, digest, &file);
         }
         if let OffsiteStage::Damaged(why) = &file.stage {
             self.fail_readers_of(m, digest, why);

@@ -1,0 +1,120 @@
+//! Tests chains of a volume's backups, what their off-site files share, and `volume revert`.
+
+use model::command::{BackupMade, JobOutcome, JobReport};
+
+use super::*;
+
+const DB: VolumeId = VolumeId(1);
+const HOST: NodeId = NodeId(2);
+
+impl Cloud {
+    fn with_volume_at(level: u32) -> Self {
+        let mut cloud = references::cloud_at(level);
+        cloud.done(volumes::volume("db", StoragePoolId::LOCAL, VolumeSource::Image(ImageId(1))));
+        cloud.do_jobs(HOST);
+        cloud
+    }
+
+    /// Has the host make what it is offered. Returns the backup's digest, and the length of its chain.
+    fn back_up_db(&mut self, full: bool) -> (Digest, usize) {
+        self.done(Command::Volume(VolumeCommand::BackUp { volume: DB, full }));
+        self.done(Command::Volume(VolumeCommand::PlaceJob { job: JobId::Volume(DB), node: HOST }));
+        let job = self.state.assignment(HOST).unwrap().storage.jobs.remove(0);
+        let made = BackupMade {
+            digest: Digest::of(&job.epoch.to_le_bytes()),
+            size_bytes: 1,
+            virtual_bytes: self.state.volumes().get(&DB).unwrap().bytes,
+            age_millis: 0,
+            consistency: Consistency::Off,
+            parent: job.parent,
+            parts: Default::default(),
+        };
+        let reports =
+            vec![Report::Job(JobReport { job: job.id, epoch: job.epoch, outcome: JobOutcome::Exported(made) })];
+        let incarnation = self.state.nodes().get(&HOST).unwrap().incarnation;
+        self.done(Command::Host(HostCommand::Report { node: HOST, incarnation, reports }));
+        invariant::check(&self.state).unwrap();
+        let newest = self.state.backups_of_volume(DB).next_back().unwrap();
+        (newest.digest, self.state.chain(newest).count())
+    }
+
+    fn note_upload(&mut self, news: OffsiteNews) {
+        self.done(Command::Offsite(OffsiteCommand::Note { url: "https://s3.example.org/b".into(), news }));
+    }
+
+    /// Begins an upload, and with `ends` has it use all that it may. Returns the number of its folders.
+    fn upload_file(&mut self, digest: Digest, ends: bool) -> usize {
+        self.note_upload(OffsiteNews::Begun { digest, unique: self.index.to_string(), sealed_key: Vec::new() });
+        let OffsiteFile { folder, index, .. } = self.state.offsite_files().get(&digest).unwrap().clone();
+        let folders = index.folders.len();
+        if ends {
+            self.note_upload(OffsiteNews::File { digest, folder, news: FileNews::Stored(index) });
+        }
+        folders
+    }
+}
+
+#[test]
+fn a_volumes_backups_form_chains_until_a_full_one_is_due_or_asked_for() {
+    let mut cloud = Cloud::with_volume_at(level::BASIS);
+    assert_eq!([false; 2].map(|full| cloud.back_up_db(full).1), [1, 1]);
+
+    let mut cloud = Cloud::with_volume_at(level::INCREMENTS);
+    assert_eq!([false; 9].map(|full| cloud.back_up_db(full).1), [1, 2, 3, 4, 5, 6, 7, 1, 2]);
+    assert_eq!([true, false].map(|full| cloud.back_up_db(full).1), [1, 2]);
+    let parent = cloud.state.backups_of_volume(DB).nth_back(1).unwrap().id;
+    assert!(cloud.apply(Command::Image(ImageCommand::Delete { image: parent })).is_err());
+}
+
+#[test]
+fn an_upload_keeps_the_folders_that_it_may_reuse_and_damage_is_not_inherited() {
+    let mut cloud = Cloud::with_volume_at(level::INCREMENTS);
+    let config = OffsiteConfig { url: "https://s3.example.org/b".into(), region: "eu".into(), ..Default::default() };
+    cloud.done(Command::Offsite(OffsiteCommand::Set { config }));
+    let [first, increment, second, third] = [true, false, true, true].map(|full| cloud.back_up_db(full).0);
+    let folders = [(first, true), (increment, true), (second, true), (third, false)];
+    assert_eq!(folders.map(|(digest, ends)| cloud.upload_file(digest, ends)), [1, 1, 3, 4]);
+
+    let folder = cloud.state.offsite_files().get(&first).unwrap().folder.clone();
+    cloud.note_upload(OffsiteNews::File { digest: first, folder, news: FileNews::Damaged("gone".into()) });
+    let stages = [increment, second, third].map(|it| cloud.state.offsite_files().get(&it).map(|it| it.stage.clone()));
+    assert_eq!(stages, [Some(OffsiteStage::Stored), Some(OffsiteStage::Doubted), None]);
+    assert_eq!(cloud.upload_file(third, true), 2, "only the increment's folder is trusted");
+}
+
+#[test]
+fn a_revert_keeps_name_and_size_and_each_snapshot_stays_usable() {
+    let mut cloud = Cloud::with_volume_at(level::INCREMENTS);
+    let db = |cloud: &Cloud| cloud.state.named::<Volume>(TenantId(1), "db").unwrap().clone();
+    let revert = |cloud: &mut Cloud, snapshot| {
+        cloud.apply(Command::Volume(VolumeCommand::Revert {
+            volume: db(cloud).id,
+            snapshot: VolumeSnapshotId(snapshot),
+        }))
+    };
+    cloud.done(volumes::volume("other", StoragePoolId::LOCAL, VolumeSource::Empty));
+    for (volume, name) in [(DB, "early"), (DB, "late"), (VolumeId(2), "foreign")] {
+        cloud.done(Command::Volume(VolumeCommand::Snapshot { volume, name: name.into() }));
+        assert!(volume != DB || revert(&mut cloud, 1).is_err(), "it is being copied");
+        cloud.do_jobs(HOST);
+    }
+    assert!(revert(&mut cloud, 3).unwrap_err().to_string().contains("a snapshot of db"));
+    for snapshot in [1, 2, 1] {
+        let before = db(&cloud);
+        revert(&mut cloud, snapshot).unwrap();
+        assert!(revert(&mut cloud, snapshot).is_err(), "it is being created");
+        let first = |state: &State| state.storage_jobs().values().next().cloned();
+        while let Some(job) = first(&cloud.state) {
+            cloud.done(Command::Volume(VolumeCommand::PlaceJob { job: job.id, node: HOST }));
+            let reports = vec![Report::Job(JobReport { job: job.id, epoch: cloud.index, outcome: JobOutcome::Done })];
+            let incarnation = cloud.state.nodes().get(&HOST).unwrap().incarnation;
+            cloud.done(Command::Host(HostCommand::Report { node: HOST, incarnation, reports }));
+        }
+        let now = db(&cloud);
+        assert!(now.id > before.id && now.source == VolumeSource::Snapshot(VolumeSnapshotId(snapshot)));
+        assert_eq!((now.stage, now.bytes, cloud.state.volumes().len()), (Stage::Ready, before.bytes, 3));
+        invariant::check(&cloud.state).unwrap();
+    }
+    cloud.done(Command::Volume(VolumeCommand::Attach { volume: db(&cloud).id, vm: VM }));
+    assert!(revert(&mut cloud, 1).unwrap_err().to_string().contains("may have volume db open"));
+}
