@@ -9,7 +9,7 @@ use std::fmt;
 use crate::alert::Alert;
 
 pub(crate) use applied::cannot_see_guests;
-pub use applied::doubt_about_traffic;
+pub use applied::{doubt_about_traffic, hosts_of_networks, why_behind};
 pub use balancer::of_balancer;
 pub use capacity::of_loaded_node;
 pub use controller::{ControllerFindings, QuorumSurvey, SAME_MILLIS, SurveyedMember};

@@ -294,6 +294,8 @@ pub struct NodeStatus {
     pub routed: u64,
     /// Packets that the limit of connections has dropped.
     pub over_limit: u32,
+    /// Generation of the newest assignment whose networks, with their rules, routes and addresses, the host has fully applied.
+    pub wired: u64,
 }
 
 impl NodeStatus {

@@ -47,7 +47,10 @@ use crate::{
     clock,
     data::DataService,
     executor::Executor,
-    guard::supervisor::{GuardProgram, Supervisor},
+    guard::{
+        deposit,
+        supervisor::{GuardProgram, Supervisor},
+    },
     host::{Host, Shutdown},
     host_pools::HostPools,
     hypervisor::{
@@ -205,9 +208,15 @@ async fn serve(config: AgentConfig, shutdown: BoxFuture<'_, ()>) -> Result<()> {
     let member = dir.membership()?;
     api::resolver::keep_in(&config.data);
     let hypervisor = open_hypervisor(&config, &member).await?;
+    // Dropping it ends the task.
+    let mut storing = JoinSet::new();
     let network: Arc<dyn Network> = match config.hypervisor {
         HypervisorChoice::Libvirt { .. } => {
-            let network = LinuxNetwork::open(CloudTag::of(&member.cluster), config.underlay).await?;
+            let mut network = LinuxNetwork::open(CloudTag::of(&member.cluster), config.underlay).await?;
+            // This comes before the guard is replaced. Without nftables, the survey reports what the kernel lacks.
+            if let Ok(socket) = network.share_fail_closed(deposit::fetch(&config.data)) {
+                storing.spawn(deposit::keep_storing(config.data.clone(), socket));
+            }
             if dir.has_networks_of_format_0() {
                 network.convert_format_0().await?;
                 dir.set_networks_of_format_0(false)?;

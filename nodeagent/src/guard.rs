@@ -13,7 +13,7 @@
 //! the page, logging). The guard resumes a stopped guest when it is permitted again, and ignores a guest that no permit lists.
 //!
 //! While the agent is silent, the guard also sends heartbeats (`standby_beats.rs`), so that a host with running guests is not declared
-//! lost.
+//! lost. It also keeps the table alive that closes guests' ports after a flush of the firewall (`deposit.rs`).
 //!
 //! One guard is active per data directory; a second one waits for it to exit and takes over (`succession.rs`). The guard outlives
 //! the agent. It works without a watchdog that it cannot use, and reports that (`problems`).
@@ -51,6 +51,7 @@ pub use succession::problems;
 use watchdog::Watchdog;
 pub use watchdog::{check::check_watchdog, device::Device};
 
+pub mod deposit;
 mod host;
 mod keeper;
 mod look_out;
@@ -144,6 +145,12 @@ pub fn run_with(config: &GuardConfig, open: fn(&Path) -> io::Result<Box<dyn Devi
     // This thread ends with the process.
     let _standby_beats =
         thread::Builder::new().name("standby-beats".into()).spawn(move || standby_beats::keep(of, &speaker));
+    let data = config.data.clone();
+    // So does this one.
+    let _deposit = spawn("deposit", move || {
+        let error = deposit::Deposit::open(&data).map_or_else(|error| error, deposit::Deposit::serve);
+        tracing::warn!(%error, "a flush of the firewall while the agent is stopped would open the guests' ports");
+    });
     let wake = Timer::event().map_err(failed("make an event"))?;
     let look_out = LookOut::new(
         shared.clone(),

@@ -30,6 +30,7 @@ struct Seen {
     /// See [`NodeStatus`].
     swept: u64,
     routed: u64,
+    wired: u64,
     over_limit: u32,
     uplink_works: Option<bool>,
     unconfined: u32,
@@ -114,6 +115,10 @@ impl View {
         self.seen().routed = generation;
     }
 
+    pub fn set_wired(&self, generation: u64) {
+        self.seen().wired = generation;
+    }
+
     pub fn set_over_limit(&self, packets: u64) {
         // It wraps, as counters do.
         self.seen().over_limit = packets as u32;
@@ -183,11 +188,12 @@ impl View {
         let machines = seen.machines.as_ref()?;
         let vms = machines.iter().map(|machine| seen.vm_status(machine)).collect();
         let creating = machines.iter().any(|machine| machine.stage.is_some());
-        let Seen { swept, routed, over_limit, uplink_works, unconfined, .. } = *seen;
+        let Seen { swept, routed, wired, over_limit, uplink_works, unconfined, .. } = *seen;
         let lacks_session = self.attachment.lacks_session();
         let node = NodeStatus {
             swept,
             routed,
+            wired,
             over_limit,
             uplink_works,
             unconfined,

@@ -87,6 +87,7 @@ fn a_host_full_of_the_largest_machines_is_split_into_datagrams_that_fit() {
         swept: full,
         routed: full,
         over_limit: u32::MAX,
+        wired: full,
         lacks_session: true,
         uplink_works: Some(true),
         unconfined: u32::MAX,

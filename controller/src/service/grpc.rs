@@ -277,6 +277,7 @@ calls! { |it, call|
     SetVmSecurityGroups => it.change_vm(call, security::set_of_vm).await;
     SetVmRates => it.change_vm(call, nic::set_rates).await;
     ExplainTraffic => it.traffic_explain(call).await;
+    ListHostsBehind => it.hosts_behind(call).await;
     CreateFloatingIp => it.floating_ip_create(call).await;
     SetFloatingIp => it.floating_ip_set(call).await;
     ListFloatingIps => it.floating_ip_list(call).await;

@@ -1,5 +1,6 @@
 //! Networks, their addresses, routes and rules.
 
+mod behind;
 pub(super) mod floating;
 pub(super) mod gateway;
 pub(super) mod network;

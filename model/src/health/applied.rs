@@ -2,10 +2,13 @@
 //!
 //! The alert is the host's. Tenants learn that the host is behind, and not why.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use super::{Grade, Health};
-use crate::{Item, NetworkId, Node, NodeId, NodeState, State, Survey, Telemetry, Unapplied, Vm};
+use crate::{Item, Network, NetworkId, Node, NodeId, NodeState, State, Survey, Telemetry, TenantId, Unapplied, Vm};
 
 /// Returns nothing for a host that is not up, because its survey may be out of date.
 fn unapplied<'a>(state: &'a State, node: &Node) -> &'a [Unapplied] {
@@ -79,6 +82,29 @@ pub(super) fn of_address(state: &State, ip: Ipv4Addr, network: NetworkId, host: 
     } else {
         Health::default()
     }
+}
+
+/// Lists the hosts that have a network of the tenant, or have not let go of one of its addresses.
+pub fn hosts_of_networks(state: &State, tenant: TenantId) -> Vec<&Node> {
+    let members = state.owned::<Network>(tenant).flat_map(|network| state.members(network.id));
+    let holders = state.held().filter(|(_, _, owner, _)| *owner == tenant).map(|(_, node, ..)| node);
+    members.chain(holders).collect::<BTreeSet<_>>().iter().filter_map(|id| state.nodes().get(id)).collect()
+}
+
+/// Says why the host has not applied the networks of this generation of its assignment; `None` if it has.
+pub fn why_behind(state: &State, telemetry: &Telemetry, node: &Node, generation: u64) -> Option<&'static str> {
+    let status = telemetry.nodes.get(&node.id).map(|it| &it.status);
+    Some(match node.state {
+        _ if status.is_some_and(|it| it.wired >= generation) => return None,
+        NodeState::Lost => "it is lost",
+        NodeState::Silent | NodeState::Joined => "it sends no heartbeats",
+        NodeState::AgentAway => "its agent is away",
+        NodeState::Up if status.is_some_and(|it| it.lacks_session) => "it gets no changes now",
+        NodeState::Up if unapplied(state, node).iter().any(|it| matches!(it.item, Item::Network(_))) => {
+            "it fails to apply a network"
+        }
+        NodeState::Up => "it has not reported them yet",
+    })
 }
 
 /// Says why packets to a machine may fare otherwise than the cloud's rules say.

@@ -46,6 +46,15 @@ impl State {
         self.woken_networks.extend(networks);
     }
 
+    /// Wakes the hosts of networks whose rules have changed. A new generation lets each say when it has applied them.
+    pub(super) fn tell_of_rules(&mut self, networks: &[NetworkId]) {
+        self.wake_members(networks);
+        if self.knows(crate::level::TRAFFIC) {
+            let hosts: BTreeSet<NodeId> = networks.iter().flat_map(|network| self.members(*network)).collect();
+            hosts.into_iter().for_each(|host| self.renumber_node(host));
+        }
+    }
+
     /// Stores or removes what filters a network, and wakes its hosts.
     pub(crate) fn set_network_filter(&mut self, network: NetworkId, row: Option<crate::NetworkFilter>) {
         match row {
@@ -55,7 +64,7 @@ impl State {
             }
             None => return,
         }
-        self.wake_members(&[network]);
+        self.tell_of_rules(&[network]);
     }
 
     /// Wakes the hosts that share a network with this host's VMs.

@@ -30,6 +30,6 @@ impl State {
             }
         }
         self.woken.extend(hosts);
-        self.wake_members(&networks);
+        self.tell_of_rules(&networks);
     }
 }

@@ -49,7 +49,8 @@ struct Difference<'a> {
 /// Adds the step or the answer for a VM's devices. The VM's other steps are in `out` from `first` on, and have priority.
 pub(super) fn of_machine(desired: &DesiredVm, observed: &Observed, first: usize, out: &mut Vec<Step>) {
     let (vm, epoch, revision) = (desired.vm, desired.epoch, desired.devices.revision);
-    if revision == 0 || desired.power == Power::Absent || observed.storage_records.changing.contains(&vm) {
+    let is_unchanged = revision == 0 && desired.nics.iter().all(|nic| !observed.lost_taps.contains(&(vm, nic.mac)));
+    if is_unchanged || desired.power == Power::Absent || observed.storage_records.changing.contains(&vm) {
         return;
     }
     let answer = |unchanged| {
@@ -94,9 +95,12 @@ impl<'a> Difference<'a> {
         let wanted = || desired.nics.iter().filter(|nic| !nic.leaving);
         let has = |drive: u8| *cdroms?.get(usize::from(drive))?;
         let differs = |drive: &u8| has(*drive) != desired.cdrom(*drive).map(|iso| iso.digest);
+        // A card whose tap is gone is given back, and is then missing.
+        let is_surplus =
+            |mac: &Mac| wanted().all(|nic| nic.mac != *mac) || observed.lost_taps.contains(&(desired.vm, *mac));
         Some(Self {
             missing: wanted().filter(|nic| !cards.contains(&nic.mac)).collect(),
-            surplus: cards.iter().copied().filter(|mac| wanted().all(|nic| nic.mac != *mac)).collect(),
+            surplus: cards.iter().copied().filter(is_surplus).collect(),
             drives: (0..Devices::DRIVES as u8).filter(differs).collect(),
         })
     }

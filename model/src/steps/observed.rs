@@ -51,6 +51,8 @@ pub struct Observed {
     pub storage_records: StorageRecords,
     /// The cards of each guest that is on. Nothing is known of a guest that is left out.
     pub cards: BTreeMap<VmId, BTreeSet<crate::Mac>>,
+    /// Cards of running guests whose tap on the host is gone.
+    pub lost_taps: BTreeSet<(VmId, crate::Mac)>,
     /// The ISO in each CD drive of these guests.
     pub cdroms: BTreeMap<VmId, Vec<Option<Digest>>>,
     pub device_records: BTreeMap<VmId, super::DeviceRecord>,

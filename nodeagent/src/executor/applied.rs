@@ -7,44 +7,47 @@ use std::{
 };
 
 use model::{
-    Assignment, Item, Mac, NetworkId, Unapplied, VmId,
+    Assignment, DesiredVm, Item, Mac, NetworkId, Power, Unapplied, VmId,
     steps::{ObservedPower, Subject, is_swept},
 };
 
 use super::{Executor, act::shortened};
-use crate::{clock, network::NetworkError};
+use crate::{
+    clock,
+    network::{Network, NetworkError},
+};
 
 /// A restart of libvirtd takes less, and is not reported.
 const RESTART: Duration = Duration::from_secs(5);
 
-/// The taps that running guests have had, each with the time since which it is gone.
+/// The cards of running guests that have no tap, each with the time since which it is missing.
 #[derive(Default)]
-pub(super) struct Taps(BTreeMap<(VmId, Mac), Option<Instant>>);
+pub(super) struct Taps(BTreeMap<(VmId, Mac), Instant>);
 
 impl Taps {
-    fn see(&mut self, cards: impl Iterator<Item = (VmId, Mac)>, exists: impl Fn(Mac) -> bool, now: Instant) {
-        let gone =
-            |card: (VmId, Mac)| Some((card, if exists(card.1) { None } else { self.0.get(&card)?.or(Some(now)) }));
-        self.0 = cards.filter_map(gone).collect();
+    fn see(&mut self, missing: impl Iterator<Item = (VmId, Mac)>, now: Instant) {
+        self.0 = missing.map(|card| (card, self.0.get(&card).copied().unwrap_or(now))).collect();
     }
 
     /// A guest that stops loses its taps before a scan shows it as stopped, so a loss has to last.
-    fn lost(&self, now: Instant) -> impl Iterator<Item = Unapplied> {
-        self.0.iter().filter(move |(_, gone)| gone.is_some_and(|since| now >= since + RESTART)).map(|((vm, mac), _)| {
-            Unapplied {
-                item: Item::Vm(*vm),
-                why: format!("the tap of its card {mac} was deleted; move the machine, or stop and start it"),
-            }
-        })
+    fn lost(&self, now: Instant) -> impl Iterator<Item = (VmId, Mac)> {
+        self.0.iter().filter(move |(_, since)| now >= **since + RESTART).map(|(card, _)| *card)
     }
+}
+
+/// Iterates over the cards that a guest should have and that have no tap, unless its devices are being changed.
+pub(super) fn missing_taps<'a>(vm: &'a DesiredVm, network: &'a dyn Network) -> impl Iterator<Item = Mac> + use<'a> {
+    let is_settled = vm.power == Power::Running && !vm.devices.is_asked;
+    vm.nics.iter().filter(move |nic| is_settled && !nic.leaving && !network.has_tap(nic.mac)).map(|nic| nic.mac)
 }
 
 impl Executor {
     pub(super) fn see_taps(&mut self) {
-        let runs = |vm| self.ledger.observed().guests.get(&vm).is_some_and(|it| it.power == ObservedPower::Running);
-        let vms = self.ledger.assignment().into_iter().flat_map(|it| &it.vms).filter(|it| runs(it.vm));
-        let cards = vms.flat_map(|it| it.nics.iter().map(|nic| (it.vm, nic.mac)));
-        self.taps.see(cards, |mac| self.host.network.has_tap(mac), Instant::now());
+        let (now, guests) = (Instant::now(), &self.ledger.observed().guests);
+        let runs = |vm: &&DesiredVm| guests.get(&vm.vm).is_some_and(|it| it.power == ObservedPower::Running);
+        let vms = self.ledger.assignment().into_iter().flat_map(|it| &it.vms).filter(runs);
+        self.taps.see(vms.flat_map(|vm| missing_taps(vm, &*self.host.network).map(|mac| (vm.vm, mac))), now);
+        self.ledger.see_lost_taps(self.taps.lost(now).collect());
     }
 
     pub(super) fn see_networks(
@@ -62,6 +65,9 @@ impl Executor {
         {
             self.host.view.set_swept(assignment.generation);
             self.ledger.routed_generation().into_iter().for_each(|generation| self.host.view.set_routed(generation));
+            if assignment.networks.iter().all(|it| self.ledger.observed().networks.get(&it.network) == Some(&true)) {
+                self.host.view.set_wired(assignment.generation);
+            }
         }
     }
 
@@ -97,7 +103,13 @@ impl Executor {
     pub(super) fn tell_unapplied(&self) {
         let blind = self.blind.iter().filter(|(since, _)| since.elapsed() >= RESTART);
         let blind = blind.map(|(_, why)| Unapplied { item: Item::Guests, why: why.clone() });
-        let of_guests = self.taps.lost(Instant::now()).chain(self.thaws.failed());
+        let lost = self.taps.lost(Instant::now()).map(|(vm, mac)| Unapplied {
+            item: Item::Vm(vm),
+            why: format!(
+                "the tap of its card {mac} was deleted; if this lasts, move the machine, or stop and start it"
+            ),
+        });
+        let of_guests = lost.chain(self.thaws.failed());
         self.outbox.unapplied(blind.chain(self.ledger.unapplied()).chain(of_guests).collect());
     }
 }
@@ -107,14 +119,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tap_is_lost_if_it_was_there_and_stays_away_while_its_guest_runs() {
+    fn a_tap_is_lost_if_it_stays_away_also_for_an_agent_that_never_saw_it() {
         let (mut taps, mut now) = (Taps::default(), Instant::now());
-        let scans = [(true, false), (true, false), (true, true), (true, false), (true, false), (false, false)];
-        let lost = scans.map(|(runs, exists)| {
+        let lost = [true, true, false, true, true].map(|is_missing| {
             now += RESTART;
-            taps.see(runs.then_some((VmId(1), Mac([2; 6]))).into_iter(), |_| exists, now);
+            taps.see(is_missing.then_some((VmId(1), Mac([2; 6]))).into_iter(), now);
             taps.lost(now).count()
         });
-        assert_eq!(lost, [0, 0, 0, 0, 1, 0]);
+        assert_eq!(lost, [0, 1, 0, 0, 1]);
     }
 }

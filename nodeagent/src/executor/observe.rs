@@ -35,8 +35,13 @@ pub fn guests<'a>(
     under: Option<&Assignment>,
 ) -> impl Future<Output = Result<Scan, HypervisorError>> + use<'a> {
     let growing: Vec<VmId> = under.iter().flat_map(|it| &it.vms).filter(|it| it.is_growing).map(|it| it.vm).collect();
-    let changing: BTreeSet<VmId> =
-        under.iter().flat_map(|it| &it.vms).filter(|it| it.devices.revision > 0).map(|it| it.vm).collect();
+    let lacks_tap = |vm| super::applied::missing_taps(vm, &*host.network).next().is_some();
+    let changing: BTreeSet<VmId> = under
+        .iter()
+        .flat_map(|it| &it.vms)
+        .filter(|it| it.devices.revision > 0 || lacks_tap(*it))
+        .map(|it| it.vm)
+        .collect();
     let blocking = host.clone();
     let scanned = spawn_blocking(move || {
         let (guests, storage) =

@@ -22,7 +22,7 @@ use std::{
     future::Future,
     io,
     net::IpAddr,
-    os::unix::fs::OpenOptionsExt,
+    os::{fd::OwnedFd, unix::fs::OpenOptionsExt},
     path::PathBuf,
     sync::atomic::AtomicBool,
     time::{Duration, Instant},
@@ -147,6 +147,14 @@ impl LinuxNetwork {
             paths: std::sync::Mutex::default(),
             encryption: encryption::Encryption::default(),
         })
+    }
+
+    /// Takes over the socket that keeps guests' ports closed through a flush, or opens one. Returns a copy for the guard.
+    ///
+    /// # Errors
+    /// When the kernel has no such sockets.
+    pub fn share_fail_closed(&mut self, earlier: Option<OwnedFd>) -> io::Result<OwnedFd> {
+        self.fail_closed.get_mut().share(earlier)
     }
 
     async fn make(&self, desired: &DesiredNetwork, local: IpAddr) -> Result<()> {
@@ -298,6 +306,7 @@ impl LinuxNetwork {
         let _host = lock_host().await.map_err(failed("lock the networks of this host"))?;
         egress::unplug(&self.netlink, &names).await?;
         dhcp::remove(&names).await?;
+        egress::limits::remove(&names).await?;
         for link in self.netlink.links().await?.iter().filter(|link| names.devices().contains(&link.name.as_str())) {
             self.netlink.delete(link).await?;
         }

@@ -37,6 +37,16 @@ pub fn lines() -> Vec<Line> {
             groups_cost()
         ),
         line!(
+            "CPU time of a new connection among 19,000 open ones, beside 100: of a new caller, of a busy one, and outbound",
+            "at most 2 each",
+            connections_cost()
+        ),
+        line!(
+            "CPU time of a small packet behind 450 rules, beside 2; of a guest with 59,000 flows, beside none",
+            "at most 2 each",
+            limits_cost()
+        ),
+        line!(
             "A member joins a group of 1,000 on 100 simulated hosts and a real one, 100 times",
             "in force p99 at most 500 ms; at most 15 ms of CPU on the real one",
             members::join().await
@@ -104,6 +114,21 @@ fn rules_cost() -> Seen {
         many / few
     );
     figure(own >= 10.0 && many / few <= 1.1, seen)
+}
+
+fn connections_cost() -> Seen {
+    at_most_twice(&figures::<6>(&agents_tests(false, &["--ignored", "connections_cost"])))
+}
+
+fn limits_cost() -> Seen {
+    at_most_twice(&figures::<4>(&agents_tests(false, &["--ignored", "limits_cost"])))
+}
+
+/// Judges pairs of times: far from a limit, and near it.
+fn at_most_twice(times: &[f64]) -> Seen {
+    let seen: Vec<_> =
+        times.chunks(2).map(|it| format!("{:.2} ({} ns beside {})", it[1] / it[0], it[1], it[0])).collect();
+    figure(times.chunks(2).all(|it| it[1] <= 2.0 * it[0]), seen.join("; "))
 }
 
 fn groups_cost() -> Seen {

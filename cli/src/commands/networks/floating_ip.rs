@@ -6,9 +6,11 @@ use api::{
 };
 use clap::Subcommand;
 
+use super::applied;
 use crate::{
     context::{Context, change, delete, list, read},
     output::{Rows, health},
+    wait::WaitArgs,
 };
 
 #[derive(Debug, Subcommand)]
@@ -21,6 +23,8 @@ pub enum FloatingIpCommand {
         /// Machine or load balancer to attach it to, name or id
         #[arg(long)]
         vm: Option<String>,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Lists floating IPs
     #[command(after_help = "Example:\n  trefoil floating-ip list")]
@@ -36,6 +40,8 @@ pub enum FloatingIpCommand {
         /// Detach it from its machine
         #[arg(long)]
         detach: bool,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Releases a floating IP
     ///
@@ -44,6 +50,8 @@ pub enum FloatingIpCommand {
     Delete {
         /// Address or id
         floating_ip: String,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Shows or sets the addresses that floating IPs are given from (operators)
     #[command(after_help = "Example:\n  trefoil floating-ip pool 203.0.113.10-203.0.113.99")]
@@ -56,16 +64,24 @@ pub enum FloatingIpCommand {
 pub async fn run(command: FloatingIpCommand, context: &Context) -> Result<(), ApiError> {
     let tenant = context.tenant.clone();
     match command {
-        FloatingIpCommand::Create { vm } => {
+        FloatingIpCommand::Create { vm, wait } => {
             let body = FloatingIpRequest { tenant, vm: vm.unwrap_or_default(), floating_ip: String::new() };
-            print(context, &change!(context, create_floating_ip, body)?)
+            let row = change!(context, create_floating_ip, body)?;
+            applied::wait(&row.tenant, &wait, context).await?;
+            print(context, &row)
         }
         FloatingIpCommand::List => list(context).await,
-        FloatingIpCommand::Set { floating_ip, vm, detach: _ } => {
+        FloatingIpCommand::Set { floating_ip, vm, detach: _, wait } => {
             let body = FloatingIpRequest { tenant, floating_ip, vm: vm.unwrap_or_default() };
-            print(context, &change!(context, set_floating_ip, body)?)
+            let row = change!(context, set_floating_ip, body)?;
+            applied::wait(&row.tenant, &wait, context).await?;
+            print(context, &row)
         }
-        FloatingIpCommand::Delete { floating_ip } => delete!(context, delete_floating_ip, floating_ip),
+        FloatingIpCommand::Delete { floating_ip, wait } => {
+            let owner = owner(&floating_ip, &wait, context).await?;
+            delete!(context, delete_floating_ip, floating_ip)?;
+            applied::wait(&owner, &wait, context).await
+        }
         FloatingIpCommand::Pool { ranges } if ranges.is_empty() => {
             let pool = read!(context, get_floating_pool, context.whole_list())?;
             context.print(&pool, || if pool.ranges.is_empty() { "none".into() } else { pool.ranges.join("\n") })
@@ -76,6 +92,15 @@ pub async fn run(command: FloatingIpCommand, context: &Context) -> Result<(), Ap
             context.print(&pool, || pool.ranges.join("\n"))
         }
     }
+}
+
+/// Returns the tenant of an address if the command will wait for its hosts. An operator need not name it.
+async fn owner(name: &str, wait: &WaitArgs, context: &Context) -> Result<String, ApiError> {
+    if !wait.wanted(context) || !context.tenant.is_empty() {
+        return Ok(context.tenant.clone());
+    }
+    let rows = list!(context, list_floating_ips, floating_ips).floating_ips;
+    Ok(rows.into_iter().find(|row| row.address == name || row.id == name).map(|row| row.tenant).unwrap_or_default())
 }
 
 fn print(context: &Context, row: &FloatingIp) -> Result<(), ApiError> {

@@ -10,9 +10,11 @@ use api::{
 };
 use clap::Subcommand;
 
+use super::applied;
 use crate::{
     context::{Context, change, delete, list, read},
     output::{Rows, details},
+    wait::WaitArgs,
 };
 
 #[derive(Debug, Subcommand)]
@@ -49,6 +51,8 @@ pub enum RouteTableCommand {
         /// Machines reach only their network
         #[arg(long, group = "target")]
         none: bool,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Gives a table to a subnet, or makes it the main table, which subnets without their own have
     #[command(after_help = "Example:\n  trefoil route-table associate public --subnet front")]
@@ -61,12 +65,16 @@ pub enum RouteTableCommand {
         /// Makes it the main table of its network
         #[arg(long)]
         main: bool,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Returns a subnet to its network's main table
     #[command(after_help = "Example:\n  trefoil route-table disassociate front")]
     Disassociate {
         /// Subnet, by name or id
         subnet: String,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Deletes a route table; refused for a main table, and while a subnet has it
     #[command(after_help = "Example:\n  trefoil route-table delete public")]
@@ -86,25 +94,35 @@ pub async fn run(command: RouteTableCommand, context: &Context) -> Result<(), Ap
         }
         C::List => list(context).await,
         C::Show { table } => show(&read!(context, get_route_table, context.named(table))?, context),
-        C::Route { table, none: true, .. } => show(&change!(context, delete_route, context.named(table))?, context),
-        C::Route { table, internet_gateway, nat_gateway, none: false } => {
-            let (internet_gateway, nat_gateway) =
-                (internet_gateway.unwrap_or_default(), nat_gateway.unwrap_or_default());
-            let body = CreateRouteRequest { tenant, name: table, internet_gateway, nat_gateway, exists: None };
-            show(&change!(context, create_route, body)?, context)
+        C::Route { table, internet_gateway, nat_gateway, none, wait } => {
+            let row = if none {
+                change!(context, delete_route, context.named(table))?
+            } else {
+                let (internet_gateway, nat_gateway) =
+                    (internet_gateway.unwrap_or_default(), nat_gateway.unwrap_or_default());
+                let body = CreateRouteRequest { tenant, name: table, internet_gateway, nat_gateway, exists: None };
+                change!(context, create_route, body)?
+            };
+            applied::wait(&row.tenant, &wait, context).await?;
+            show(&row, context)
         }
-        C::Associate { table, subnet, main } => {
+        C::Associate { table, subnet, main, wait } => {
             let (name, subnet) = (table.clone(), subnet.unwrap_or_default());
             let body = AssociateRouteTableRequest { tenant, name, subnet, main, ..Default::default() };
             let made = change!(context, associate_route_table, body)?;
+            if wait.wanted(context) {
+                let owner = read!(context, get_route_table, context.named(table.clone()))?.tenant;
+                applied::wait(&owner, &wait, context).await?;
+            }
             context.print(&made, || match main {
                 true => format!("'{table}' is the main table of its network"),
                 false => format!("subnet '{}' has the route table '{table}'", made.subnet),
             })
         }
-        C::Disassociate { subnet } => {
+        C::Disassociate { subnet, wait } => {
             let body = DisassociateRouteTableRequest { tenant, subnet, association: 0 };
             let row = change!(context, disassociate_route_table, body)?;
+            applied::wait(&row.tenant, &wait, context).await?;
             context.print(&row, || format!("subnet '{}' has the main table, '{}'", row.name, row.route_table))
         }
         C::Delete { table } => delete!(context, delete_route_table, table),

@@ -10,9 +10,11 @@ use api::{
 };
 use clap::Subcommand;
 
+use super::applied;
 use crate::{
     context::{Context, change, delete, list, read},
     output::{Rows, details},
+    wait::WaitArgs,
 };
 
 const RULE: &str = "\
@@ -71,6 +73,8 @@ pub enum SecurityGroupCommand {
         /// Outbound rules to remove; a new group has 'all'
         #[arg(long, value_delimiter = ',', value_name = "RULE")]
         remove_out: Vec<String>,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Says what a rule is for
     #[command(after_help = "Example:\n  trefoil security-group describe web 2 office")]
@@ -98,6 +102,8 @@ pub enum SecurityGroupCommand {
         /// Entries to remove
         #[arg(long, value_delimiter = ',', value_name = "ENTRY")]
         remove: Vec<String>,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Deletes a security group; refused while a machine or a rule names it
     #[command(after_help = "Example:\n  trefoil security-group delete web")]
@@ -144,23 +150,27 @@ pub async fn run(command: SecurityGroupCommand, context: &Context) -> Result<(),
         }
         SecurityGroupCommand::List => list(context).await,
         SecurityGroupCommand::Show { group } => show(group, context).await,
-        SecurityGroupCommand::Set { group, add, remove, add_out, remove_out } => {
+        SecurityGroupCommand::Set { group, add, remove, add_out, remove_out, wait } => {
             warn(add.iter().chain(&add_out));
             let body =
                 SecurityGroupRequest { tenant, name: group, add, remove, add_out, remove_out, ..Default::default() };
-            print(context, &change!(context, set_security_group, body)?)
+            let group = change!(context, set_security_group, body)?;
+            applied::wait(&group.tenant, &wait, context).await?;
+            print(context, &group)
         }
         SecurityGroupCommand::Describe { group, number, text } => {
             let edit = SecurityRuleEdit { action: "describe".into(), number, description: text, ..Default::default() };
             let body = EditSecurityRulesRequest { tenant, name: group, edits: vec![edit], labels: vec![] };
             print(context, &change!(context, edit_security_rules, body)?)
         }
-        SecurityGroupCommand::Acl { network, add, remove } if add.is_empty() && remove.is_empty() => {
+        SecurityGroupCommand::Acl { network, add, remove, .. } if add.is_empty() && remove.is_empty() => {
             print_acl(context, &read!(context, get_network_acl, context.named(network))?)
         }
-        SecurityGroupCommand::Acl { network, add, remove } => {
+        SecurityGroupCommand::Acl { network, add, remove, wait } => {
             let body = SetNetworkAclRequest { tenant, name: network, add, remove };
-            print_acl(context, &change!(context, set_network_acl, body)?)
+            let acl = change!(context, set_network_acl, body)?;
+            applied::wait(&acl.tenant, &wait, context).await?;
+            print_acl(context, &acl)
         }
         SecurityGroupCommand::Delete { group } => delete!(context, delete_security_group, group),
     }

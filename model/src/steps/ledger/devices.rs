@@ -1,5 +1,7 @@
 //! Keeps the ledger's records of cards and CDs.
 
+use std::collections::BTreeSet;
+
 use super::{AssignmentIndex, Ledger};
 use crate::{
     DesiredImage, Mac, Report, VmId,
@@ -27,6 +29,16 @@ impl Ledger {
             let is_on = guests.get(vm).is_some_and(|guest| guest.power.is_on());
             record.asked_millis.retain(|mac, _| is_on && cards.get(vm).is_none_or(|cards| cards.contains(mac)));
         }
+    }
+
+    /// Records the cards that are cut off, so that they are unplugged and plugged in again.
+    pub fn see_lost_taps(&mut self, lost: BTreeSet<(VmId, Mac)>) {
+        let vms = self.assignment.iter().flat_map(|it| &it.vms);
+        for desired in vms.filter(|desired| lost.iter().any(|(vm, _)| *vm == desired.vm)) {
+            let record = || DeviceRecord { request: DeviceRecord::request_of(desired), ..DeviceRecord::default() };
+            self.observed.device_records.entry(desired.vm).or_insert_with(record);
+        }
+        self.observed.lost_taps = lost;
     }
 
     pub(super) fn note_unplugging(&mut self, vm: VmId, mac: Mac, now_millis: u64) {

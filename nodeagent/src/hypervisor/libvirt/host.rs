@@ -55,6 +55,7 @@ pub fn status(dir: &Path, earlier: CpuTicks, now: CpuTicks) -> Result<NodeStatus
         swept: 0,
         routed: 0,
         over_limit: 0,
+        wired: 0,
         uplink_works: None,
         unconfined: 0,
         pool: None,

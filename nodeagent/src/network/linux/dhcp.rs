@@ -240,6 +240,7 @@ interface={INSIDE}
 except-interface=lo
 bind-interfaces
 no-resolv
+domain-needed
 no-hosts
 no-ping
 quiet-dhcp

@@ -42,9 +42,10 @@ use super::{
     transit,
 };
 use host::Table;
-pub use host::over_limit;
+use limits::Limits;
 
 mod host;
+pub mod limits;
 
 /// Name of the egress veth inside the namespace.
 const INSIDE: &str = "exit0";
@@ -76,12 +77,17 @@ impl Egress<'_> {
             () if !self.is_in_force(host, inside, &uplinks).await? => Difference::Damaged("the routing"),
             () if standing.egress.as_ref().is_some_and(|chain| *chain != table.chain()) => Difference::Outdated,
             () if !holds(&table.text())? => Difference::Damaged("the rules"),
+            () if !self.limits().are_in_force(&standing.limited)? => Difference::Damaged("the rules"),
             () => Difference::None,
         })
     }
 
     fn table(&self, links: &[Link], held: &[Held]) -> Table {
         Table::of(self.names.cloud, self.desired, links, held)
+    }
+
+    fn limits(&self) -> Limits<'_> {
+        Limits { names: self.names, desired: self.desired }
     }
 
     /// Reads back the rules, routes and switches.
@@ -135,6 +141,7 @@ impl Egress<'_> {
 
     /// Sets the host's rules for all exits. They come before everything else: nothing is forwarded without them.
     pub async fn ensure_table(&self, links: &[Link]) -> Result<()> {
+        self.limits().ensure().await?;
         let rules = self.table(links, &self.netlink.addresses().await?).text();
         if holds(&rules)? { Ok(()) } else { nft(rules).await }
     }

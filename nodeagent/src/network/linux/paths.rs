@@ -108,7 +108,7 @@ impl LinuxNetwork {
         let blocked = |peer| Unapplied { item: Item::Tunnel(peer), why: why.clone() };
         let taken = paths.taken.iter().map(|(ip, why)| Unapplied { item: Item::Address(*ip), why: why.clone() });
         let unapplied = taken.chain(silent.map_err(failed("probe the tunnels"))?.into_iter().map(blocked)).collect();
-        let (over_limit, full) = egress::over_limit(&kernel, self.cloud).map_err(failed(READ))?;
+        let (over_limit, full) = egress::limits::over_limit(&kernel, self.cloud).map_err(failed(READ))?;
         let problems = [paths.repaired(), paths.name_servers.clone(), limit_reached(&full), table_filling()];
         Ok(Findings { unapplied, problems: problems.into_iter().flatten().collect(), over_limit })
     }

@@ -21,6 +21,7 @@ mod bridged;
 mod cards;
 mod checksums;
 mod clouds;
+mod connections;
 mod cost;
 mod encrypted;
 mod explained;

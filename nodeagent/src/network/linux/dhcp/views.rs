@@ -79,6 +79,7 @@ port={port}
 listen-address={here}
 bind-interfaces
 no-resolv
+domain-needed
 no-hosts
 pid-file={directory}/pid
 "

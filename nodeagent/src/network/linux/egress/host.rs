@@ -1,15 +1,9 @@
 //! The host's own nft table for all exits of a cloud: what it forwards, and the second NAT step.
 
-use std::io;
-
-use model::{
-    DesiredNetwork,
-    setting::{TUNNEL_PORTS, USUAL_CONNECTION_LIMIT},
-};
+use model::{DesiredNetwork, setting::TUNNEL_PORTS};
 use rtnetlink::packet_route::link::InfoKind;
 
 use super::{CloudTag, Held, Link, POOL, POOL_PREFIX, PREFIX, find, find_all, is_router, table, uplinks};
-use crate::network::linux::nft::Ruleset;
 
 pub struct Table {
     cloud: CloudTag,
@@ -21,15 +15,10 @@ pub struct Table {
 
 impl Table {
     pub fn of(cloud: CloudTag, desired: &DesiredNetwork, links: &[Link], held: &[Held]) -> Self {
-        let (port, limit) = (desired.tunnel_port, desired.router.connection_limit.unwrap_or(USUAL_CONNECTION_LIMIT));
+        let port = desired.tunnel_port;
         let uplinks = uplinks(&find_all(links), held);
         let is_own = |held: &&Held| links.iter().any(|link| link.index == held.index && uplinks.contains(&link.name));
-        Self {
-            cloud,
-            port,
-            rules: rules(cloud, &uplinks, links, limit),
-            sources: sources(cloud, held.iter().filter(is_own)),
-        }
+        Self { cloud, port, rules: rules(cloud, &uplinks, links), sources: sources(cloud, held.iter().filter(is_own)) }
     }
 
     /// Names the forward chain by a digest of the rules, as `firewall` does.
@@ -49,12 +38,6 @@ impl Table {
             "table inet {table}
 delete table inet {table}
 table inet {table} {{
-  set flows {{ type ifname; size 65535; flags dynamic; }}
-  set arrivals {{ type ipv4_addr; size 65535; flags dynamic; }}
-  set callers {{ type ipv4_addr . ipv4_addr; size 65535; flags dynamic; }}
-  set full_exits {{ type ifname; flags dynamic,timeout; timeout 2m; }}
-  set full_addresses {{ type ipv4_addr; flags dynamic,timeout; timeout 2m; }}
-  counter over_limit {{ }}
   chain {chain} {{
     type filter hook forward priority filter
     {rules}
@@ -96,9 +79,7 @@ fn sources<'a>(cloud: CloudTag, own: impl Iterator<Item = &'a Held>) -> Vec<Stri
 
 /// Returns the rules for what the host forwards. No rule is for packets of all devices: where the kernel has
 /// `br_netfilter`, frames inside a bridge go through these rules too.
-fn rules(cloud: CloudTag, uplinks: &[String], links: &[Link], limit: u64) -> Vec<String> {
-    let refuse = |set, key| format!("counter name over_limit update @{set} {{ {key} }} drop");
-    let (leaves, arrives) = (refuse("full_exits", "iifname"), refuse("full_addresses", "ip daddr"));
+fn rules(cloud: CloudTag, uplinks: &[String], links: &[Link]) -> Vec<String> {
     let from_guests = format!("iifname \"{PREFIX}{cloud}*\"");
     let to_guests = format!("oifname \"{PREFIX}{cloud}*\"");
     let (first, last) = TUNNEL_PORTS;
@@ -107,16 +88,9 @@ fn rules(cloud: CloudTag, uplinks: &[String], links: &[Link], limit: u64) -> Vec
         format!("{from_guests} ip saddr 169.254.0.0/16 ct state invalid drop"),
         // The packet would leave under the host's address, which the tunnels of every cloud on this host trust.
         format!("{from_guests} udp dport {first}-{last} drop"),
-        format!("{from_guests} ct state new add @flows {{ iifname ct count over {limit} }} {leaves}"),
         format!("{to_guests} ct state established,related accept"),
         // All other packets to guests are for floating IPs. Each network's namespace filters those.
         format!("{to_guests} ip daddr 169.254.0.0/16 drop"),
-        // A full conntrack table would cut off the host itself.
-        format!(
-            "{to_guests} ct state new add @callers {{ ip saddr . ip daddr ct count over {} }} {arrives}",
-            limit / 2
-        ),
-        format!("{to_guests} ct state new add @arrivals {{ ip daddr ct count over {limit} }} {arrives}"),
         format!("{to_guests} accept"),
         format!("{from_guests} ip daddr 169.254.0.0/16 drop"),
         format!("{from_guests} accept"),
@@ -132,16 +106,6 @@ fn rules(cloud: CloudTag, uplinks: &[String], links: &[Link], limit: u64) -> Vec
     rules
 }
 
-/// Returns the packets that the limit of connections has dropped, and the networks and addresses that have lately reached it.
-pub fn over_limit(kernel: &Ruleset, cloud: CloudTag) -> io::Result<(u64, Vec<String>)> {
-    let table = ("inet", &*table(cloud));
-    let networks = kernel.devices(table, "full_exits")?.into_iter().filter_map(|device| cloud.network(PREFIX, &device));
-    let addresses = kernel.addresses(table, "full_addresses")?.into_iter().map(|address| format!("to {address}"));
-    let mut full: Vec<_> = networks.map(|network| format!("from {network}")).chain(addresses).collect();
-    full.sort();
-    Ok((kernel.packets(table, "over_limit")?, full))
-}
-
 /// Accepts what a bridge of the host merely switches, such as the traffic of other people's VMs. With `br_netfilter` those frames
 /// seem to come from the bridge itself. Only a frame to the bridge's own MAC is routed.
 fn bridged_frames(Link { name, mac, .. }: &Link) -> String {
@@ -155,7 +119,7 @@ mod tests {
 
     #[test]
     fn what_the_host_forwards() {
-        let mut rules = rules(CloudTag(*b"test"), &["eth0".into()], &[], 20_000);
+        let mut rules = rules(CloudTag(*b"test"), &["eth0".into()], &[]);
         // This rule is absent on a host that is already a router.
         rules.retain(|rule| rule != "iifname \"eth0\" drop");
         assert_eq!(
@@ -163,11 +127,8 @@ mod tests {
             [
                 "iifname \"tfetest*\" ip saddr 169.254.0.0/16 ct state invalid drop",
                 "iifname \"tfetest*\" udp dport 4789-4799 drop",
-                "iifname \"tfetest*\" ct state new add @flows { iifname ct count over 20000 } counter name over_limit update @full_exits { iifname } drop",
                 "oifname \"tfetest*\" ct state established,related accept",
                 "oifname \"tfetest*\" ip daddr 169.254.0.0/16 drop",
-                "oifname \"tfetest*\" ct state new add @callers { ip saddr . ip daddr ct count over 10000 } counter name over_limit update @full_addresses { ip daddr } drop",
-                "oifname \"tfetest*\" ct state new add @arrivals { ip daddr ct count over 20000 } counter name over_limit update @full_addresses { ip daddr } drop",
                 "oifname \"tfetest*\" accept",
                 "iifname \"tfetest*\" ip daddr 169.254.0.0/16 drop",
                 "iifname \"tfetest*\" accept",

@@ -1,15 +1,22 @@
 //! Keeps a flush of the host's firewall from opening anything (ADR 0119).
 //!
 //! The chain of each port marks its frames. A second table drops the frames of these ports that have no mark. That table belongs to
-//! a socket of this process, so `flush ruleset` passes it over, and nobody else can change it. It ends with the process.
+//! a socket, so `flush ruleset` passes it over, and nobody else can change it. It ends with the last copy of that socket. The guard
+//! keeps one for the next agent (`guard::deposit`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
+    io, mem,
+    os::fd::OwnedFd,
+    slice,
 };
 
 use model::{DesiredNetwork, NetworkId, Outside};
-use nix::libc::{self, c_int};
+use nix::{
+    errno::Errno,
+    libc::{self, c_int},
+    net::if_::if_nametoindex,
+};
 
 use crate::network::{
     CloudTag,
@@ -28,36 +35,83 @@ const PORTS_AT_ONCE: usize = 1024;
 #[derive(Default)]
 pub struct FailClosed {
     owner: Option<Ruleset>,
-    ports: BTreeMap<NetworkId, BTreeSet<String>>,
-    keeps_nat: bool,
+    /// `None` before the first change, and after one that failed.
+    tables: Option<Tables>,
     has_warned: bool,
 }
 
+/// What the kernel has.
+#[derive(Default)]
+struct Tables {
+    drops: bool,
+    keeps_nat: bool,
+    ports: BTreeMap<NetworkId, BTreeSet<String>>,
+    /// Ports that were covered before, and whose network this process has not seen yet.
+    inherited: BTreeSet<String>,
+}
+
 impl FailClosed {
+    /// Goes on with the socket of an earlier agent, if there is one. Returns a copy of the socket, for the next agent.
+    pub fn share(&mut self, earlier: Option<OwnedFd>) -> io::Result<OwnedFd> {
+        let owner = earlier.map_or_else(Ruleset::open, Ruleset::adopt)?;
+        self.owner.insert(owner).duplicate()
+    }
+
     /// Covers the ports of a network whose rules are in force, or with `None` no longer.
     pub fn cover(&mut self, names: &Names, desired: Option<&DesiredNetwork>) {
-        if let Err(error) = self.change(names, desired) {
-            if !self.has_warned {
-                tracing::warn!(%error, "a flush of the host's firewall would open the guests' ports until it is repaired");
-            }
-            *self = Self { has_warned: true, ..Self::default() };
+        if let Err(error) = self.change(names, desired)
+            && !mem::replace(&mut self.has_warned, true)
+        {
+            tracing::warn!(%error, "a flush of the host's firewall would open the guests' ports until it is repaired");
         }
     }
 
     fn change(&mut self, names: &Names, desired: Option<&DesiredNetwork>) -> io::Result<()> {
-        let taps = desired.iter().flat_map(|it| &it.nics).map(|nic| names.cloud.tap(nic.mac));
-        let new: BTreeSet<String> = taps.chain(desired.map(|_| names.tunnel.clone())).collect();
-        let old = self.ports.remove(&names.network).unwrap_or_default();
-        if new.is_empty() && self.ports.is_empty() {
-            *self = Self::default();
-            return Ok(());
-        }
-        let table = table(names.cloud);
         let owner = match &mut self.owner {
             Some(owner) => owner,
-            none => none.insert(drop_unmarked(&table)?),
+            none => none.insert(Ruleset::open()?),
         };
-        if desired.is_some_and(|it| it.outside == Outside::Nat) && !std::mem::replace(&mut self.keeps_nat, true) {
+        let mut tables = self.tables.take().map_or_else(|| Tables::read(owner, names.cloud), Ok)?;
+        tables.change(owner, names, desired)?;
+        self.tables = Some(tables);
+        Ok(())
+    }
+}
+
+impl Tables {
+    fn read(owner: &Ruleset, cloud: CloudTag) -> io::Result<Self> {
+        let name = name(cloud);
+        let [drops, keeps_nat] = ["bridge", "ip"].map(|family| owner.comments((family, &name), "prerouting"));
+        let (drops, keeps_nat) = (!drops?.is_empty(), !keeps_nat?.is_empty());
+        if drops {
+            // This fails if another socket owns the table, which could end at any time.
+            owner.change(libc::NFT_MSG_NEWTABLE, "bridge", &[text(1, &name), number(2, OWNER)])?;
+        }
+        let inherited = owner.devices(("bridge", &name), "ports")?.into_iter().collect();
+        Ok(Self { drops, keeps_nat, ports: BTreeMap::new(), inherited })
+    }
+
+    fn change(&mut self, owner: &Ruleset, names: &Names, desired: Option<&DesiredNetwork>) -> io::Result<()> {
+        let table = text(1, &name(names.cloud));
+        let taps = desired.iter().flat_map(|it| &it.nics).map(|nic| names.cloud.tap(nic.mac));
+        let new: BTreeSet<String> = taps.chain(desired.map(|_| names.tunnel.clone())).collect();
+        let mut old = self.ports.remove(&names.network).unwrap_or_default();
+        let is_gone = |port: &String| if_nametoindex(&**port) == Err(Errno::ENODEV);
+        if old != new || new.is_empty() {
+            old.extend(self.inherited.extract_if(.., |port| new.contains(port) || is_gone(port)));
+        }
+        if new.is_empty() && self.ports.is_empty() && self.inherited.is_empty() {
+            for (family, exists) in [("bridge", &mut self.drops), ("ip", &mut self.keeps_nat)] {
+                if mem::take(exists) {
+                    owner.change(libc::NFT_MSG_DELTABLE, family, slice::from_ref(&table))?;
+                }
+            }
+            return Ok(());
+        }
+        if !mem::replace(&mut self.drops, true) {
+            drop_unmarked(owner, &table)?;
+        }
+        if desired.is_some_and(|it| it.outside == Outside::Nat) && !mem::replace(&mut self.keeps_nat, true) {
             keep_nat(owner, &table)?;
         }
         for (kind, ports) in
@@ -73,14 +127,12 @@ impl FailClosed {
     }
 }
 
-/// Returns the table's name, which is the first attribute of every message.
-fn table(cloud: CloudTag) -> Vec<u8> {
-    text(1, &format!("trefoil_{cloud}_closed"))
+fn name(cloud: CloudTag) -> String {
+    format!("trefoil_{cloud}_closed")
 }
 
 /// Makes the rule `meta mark != MARK iifname @ports drop`, after the ports' own chains.
-fn drop_unmarked(table: &[u8]) -> io::Result<Ruleset> {
-    let owner = Ruleset::open()?;
+fn drop_unmarked(owner: &Ruleset, table: &[u8]) -> io::Result<()> {
     owner.change(libc::NFT_MSG_NEWTABLE, "bridge", &[table.into(), number(2, OWNER)])?;
     // The type `ifname` and the byte order are for `nft list`.
     let (key, order) =
@@ -96,8 +148,7 @@ fn drop_unmarked(table: &[u8]) -> io::Result<Ruleset> {
             &[number(1, libc::NFT_REG_VERDICT), nested(2, &[nested(2, &[number(1, libc::NF_DROP)])])],
         ),
     ];
-    prerouting(&owner, ("bridge", table), ("filter", libc::NF_BR_PRI_FILTER_BRIDGED + 1), &rule)?;
-    Ok(owner)
+    prerouting(owner, ("bridge", table), ("filter", libc::NF_BR_PRI_FILTER_BRIDGED + 1), &rule)
 }
 
 /// Makes a NAT chain with the idle rule `ct mark != MARK`. Without any, the kernel would stop translating open connections, and the host

@@ -24,6 +24,8 @@ pub struct Standing {
     pub(super) reached: BTreeSet<String>,
     /// Name of the forward chain for all exits, if there are any.
     pub egress: Option<String>,
+    /// The chains of the connection limits that a map leads to.
+    pub limited: BTreeSet<String>,
 }
 
 impl Standing {
@@ -109,7 +111,11 @@ pub(super) fn element_of(name: &str) -> Option<(&str, String)> {
 pub fn standing(cloud: CloudTag) -> Result<Standing> {
     let read = || -> io::Result<Standing> {
         let (kernel, own) = (Ruleset::open()?, table(cloud));
-        let mut standing = Standing { table: own.clone(), ..Standing::default() };
+        let mut standing = Standing {
+            table: own.clone(),
+            limited: egress::limits::reached_chains(&kernel, cloud)?,
+            ..Standing::default()
+        };
         for (family, maps) in [("bridge", ["own", "admits"]), ("inet", ["peers", "inbound"])] {
             let mut names = kernel.sets((family, &own))?;
             for (table, name) in kernel.chains(family)? {

@@ -8,7 +8,7 @@ use crate::network::contract;
 fn standing(pieces: &[Piece]) -> Standing {
     let reached = pieces.iter().map(|piece| piece.name.clone()).collect();
     let pieces = pieces.iter().map(|piece| (piece.family.to_owned(), piece.name.clone())).collect();
-    Standing { table: "trefoil_test".into(), pieces, reached, egress: None }
+    Standing { table: "trefoil_test".into(), pieces, reached, ..Standing::default() }
 }
 
 #[test]

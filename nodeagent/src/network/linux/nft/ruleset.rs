@@ -2,12 +2,15 @@
 //!
 //! The numbers of attributes are those of `linux/netfilter/nf_tables.h`.
 
-use std::{io, net::IpAddr};
+use std::{io, net::IpAddr, os::fd::OwnedFd};
 
 use nix::libc::{self, c_int};
-use rtnetlink::{
-    packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NetlinkBuffer, NlasIterator},
-    sys::{Socket, protocols::NETLINK_NETFILTER},
+use rtnetlink::packet_core::{
+    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NetlinkBuffer, NlasIterator,
+};
+use rustix::{
+    buffer::spare_capacity,
+    net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink},
 };
 
 use crate::network::linux::netlink::ip_of;
@@ -20,13 +23,33 @@ const DORMANT: u32 = 1;
 pub type Table<'a> = (&'a str, &'a str);
 
 /// The rules of the network namespace in which it was opened.
-pub struct Ruleset(Socket);
+pub struct Ruleset(OwnedFd);
 
 impl Ruleset {
     pub fn open() -> io::Result<Self> {
-        let mut socket = Socket::new(NETLINK_NETFILTER)?;
-        socket.bind_auto()?;
+        let socket = net::socket_with(
+            AddressFamily::NETLINK,
+            SocketType::DGRAM,
+            SocketFlags::CLOEXEC,
+            Some(netlink::NETFILTER),
+        )?;
+        net::bind(&socket, &netlink::SocketAddrNetlink::new(0, 0))?;
         Ok(Self(socket))
+    }
+
+    /// Takes over the socket of another process, which may have ended before it read an answer.
+    pub fn adopt(socket: OwnedFd) -> io::Result<Self> {
+        loop {
+            match net::recv(&socket, &mut [0; 1], RecvFlags::DONTWAIT) {
+                Ok(_) => {}
+                Err(rustix::io::Errno::AGAIN) => return Ok(Self(socket)),
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    pub fn duplicate(&self) -> io::Result<OwnedFd> {
+        self.0.try_clone()
     }
 
     /// Returns the table and the name of each chain of a family.
@@ -96,7 +119,7 @@ impl Ruleset {
     ) -> io::Result<Vec<T>> {
         for _ in 0..10 {
             let mut found = Vec::new();
-            self.0.send(&request(kind, flags, family, asked), 0)?;
+            net::send(&self.0, &request(kind, flags, family, asked), SendFlags::empty())?;
             match self.receive(&mut |message| found.extend(read(message))) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -110,7 +133,8 @@ impl Ruleset {
     pub fn change(&self, kind: c_int, family: &str, content: &[Vec<u8>]) -> io::Result<()> {
         let edge = |kind| message(kind, 0, &[0, 0, 0, libc::NFNL_SUBSYS_NFTABLES as u8]);
         let change = request(kind, NLM_F_ACK | NLM_F_CREATE, family, content);
-        self.0.send(&[edge(libc::NFNL_MSG_BATCH_BEGIN), change, edge(libc::NFNL_MSG_BATCH_END)].concat(), 0)?;
+        let batch = [edge(libc::NFNL_MSG_BATCH_BEGIN), change, edge(libc::NFNL_MSG_BATCH_END)].concat();
+        net::send(&self.0, &batch, SendFlags::empty())?;
         self.receive(&mut |_| {})
     }
 
@@ -118,7 +142,7 @@ impl Ruleset {
         let (mut datagram, mut flags) = (Vec::with_capacity(DATAGRAM_BYTES), 0);
         loop {
             datagram.clear();
-            self.0.recv(&mut datagram, 0)?;
+            net::recv(&self.0, spare_capacity(&mut datagram), RecvFlags::empty())?;
             let mut rest = &datagram[..];
             while !rest.is_empty() {
                 let message = NetlinkBuffer::new_checked(rest).map_err(io::Error::other)?;

@@ -57,7 +57,7 @@ fn five_rules_a_guest(desired: &DesiredNetwork) -> String {
 struct Pair<'a> {
     udp: [UdpSocket; 2],
     tcp: Connection,
-    _guests: [Guest<'a>; 2],
+    guests: [Guest<'a>; 2],
 }
 
 impl<'a> Pair<'a> {
@@ -66,7 +66,7 @@ impl<'a> Pair<'a> {
         let udp = guests.each_ref().map(|guest| guest.within(|| UdpSocket::bind("0.0.0.0:9")).expect("a socket"));
         udp[0].connect((ip(12), 9)).expect("the other guest");
         udp[1].set_read_timeout(Some(Duration::from_secs(30))).expect("a timeout");
-        Self { udp, tcp: guests[0].call(ip(12), &guests[1].listen(80)), _guests: guests }
+        Self { udp, tcp: guests[0].call(ip(12), &guests[1].listen(80)), guests }
     }
 
     fn small_packets(&self) {
@@ -129,5 +129,30 @@ fn groups_cost() {
     hosts[2].shell(&format!("{NO_RULES}; nft '{TRACKED}' || true"));
     let pairs = hosts.each_ref().map(Pair::on);
     measure(&pairs, (TCP_BYTES >> 20) as u32, Pair::stream);
+    measure(&pairs, PACKETS, Pair::small_packets);
+}
+
+/// Prints the time of a small packet that the first of a guest's rules admits, then that of one for the last of 450: nine tenths of
+/// five full groups. Then the same for a guest that has opened no other connection, and for one that has opened 59,000 of 65,535.
+#[test]
+#[ignore = "measures time, which a busy machine distorts: make accept PART=networks"]
+fn limits_cost() {
+    let Some(hosts) = lab::<4>() else { return };
+    let last = [
+        Rule { traffic: WEB, from: Sender::Anyone },
+        Rule { traffic: Traffic::Udp { first: 9, last: 9 }, from: Sender::Anyone },
+    ];
+    let range = |at: u32| Sender::Range { first: (0xc000_0000 + (at << 8)).into(), prefix: 24 };
+    let others = (0..448).map(|at| Rule { traffic: last[1].traffic, from: range(at) });
+    let many: Vec<_> = others.chain(last).collect();
+    for (at, host) in hosts.iter().enumerate() {
+        let mut desired = network(5, 2, if at == 1 { &many } else { &last });
+        // What the sender lets in is not recorded.
+        desired.nics[0].lets_in.clear();
+        host.ensure(&[desired]);
+    }
+    let pairs = hosts.each_ref().map(Pair::on);
+    let other = pairs[3].guests[0].within(|| UdpSocket::bind("0.0.0.0:0")).expect("a socket");
+    (1000..60_000).for_each(|port| drop(other.send_to(&[0], (ip(12), port))));
     measure(&pairs, PACKETS, Pair::small_packets);
 }

@@ -6,6 +6,7 @@ use std::{
     future::Future,
     io::Write,
     net::IpAddr,
+    path::Path,
     process::Command,
     sync::{
         Arc,
@@ -25,6 +26,7 @@ use nix::{
 };
 use tokio::runtime::{Builder, Runtime};
 
+use crate::guard::deposit;
 use crate::network::{
     CloudTag, Findings, Network, contract,
     linux::{LinuxNetwork, namespace::Namespace},
@@ -226,6 +228,24 @@ impl<'a> Agent<'a> {
         self.reconcile();
         let network = self.network.clone();
         self.host.run(async move || network.reconcile_encryption().await.unwrap())
+    }
+
+    /// Starts with what the guard of this data directory keeps, and leaves its own socket there.
+    pub fn guarded(host: &'a Host, wanted: Vec<DesiredNetwork>, data: &Path) -> Self {
+        let (local, data) = (host.underlay, data.to_owned());
+        let network = host.run(async move || {
+            let mut network = open(local).await;
+            deposit::store(&data, &network.share_fail_closed(deposit::fetch(&data)).unwrap()).unwrap();
+            network
+        });
+        let agent = Self { host, network: network.into(), wanted };
+        agent.reconcile();
+        agent
+    }
+
+    pub fn remove(&self, id: u64) {
+        let network = self.network.clone();
+        self.host.run(move || async move { network.remove(NetworkId(id)).await.unwrap() });
     }
 
     /// Makes what a scan finds incomplete, which must be enough. Returns how many networks that were.

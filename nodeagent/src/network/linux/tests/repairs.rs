@@ -8,7 +8,10 @@ use super::{
     hosts::{Agent, Guest, Host, lab},
     sockets::Place,
 };
-use crate::network::contract::{desired, float};
+use crate::{
+    guard::deposit::Deposit,
+    network::contract::{desired, float},
+};
 
 const WEB: Traffic = Traffic::Tcp { first: 80, last: 80 };
 /// Switches that the kernel changes along with others, and that nothing relies on.
@@ -115,4 +118,33 @@ fn a_flush_of_the_hosts_firewall_opens_no_port_and_cuts_no_connection() {
     drop(agent);
     one.shell("nft flush ruleset");
     super::until("the port is open", || !is_closed());
+}
+
+#[test]
+#[ignore = "make test-long PART=agent"]
+fn a_flush_while_the_agent_is_stopped_opens_no_port() {
+    let Some([one, outside]) = lab() else { return };
+    let data = tempfile::tempdir().unwrap();
+    let guard = Deposit::open(data.path()).unwrap();
+    std::thread::spawn(move || guard.serve());
+    let wanted = vec![web(5, &[11, 12], &outside), web(6, &[12], &outside)];
+    let agent = Agent::guarded(&one, wanted.clone(), data.path());
+    let [server, client] = [11, 12].map(|last| Guest::online(&one, 5, last));
+    let (open, _closed) = (server.listen(80), server.listen(81));
+    let connection = client.call([10, 0, 0, 11], &open);
+    drop(agent);
+    for _ in 0..2 {
+        one.shell("nft flush ruleset");
+        assert!(client.is_refused([10, 0, 0, 11], 81));
+        // The next agent can change the table: it covers a new guest.
+        let agent = Agent::guarded(&one, vec![web(5, &[11, 12, 13], &outside), wanted[1].clone()], data.path());
+        assert!(connection.carries(0) && client.is_refused([10, 0, 0, 11], 81));
+        assert_eq!(one.shell("nft list set bridge trefoil_test_closed ports").matches("tfn").count(), 4);
+        drop(agent);
+    }
+    drop((server, client, open, _closed, connection));
+    let agent = Agent::guarded(&one, wanted, data.path());
+    super::until("the taps are gone", || !one.shell("ip link").contains("tfn"));
+    [5, 6].into_iter().for_each(|id| agent.remove(id));
+    one.is_as_new();
 }
