@@ -1,4 +1,4 @@
-//! Elastic Load Balancing, version 2: network load balancers with TCP listeners (ADR 0113).
+//! Elastic Load Balancing, version 2: network load balancers with TCP and UDP listeners (ADR 0113).
 
 use api::{
     client::{LABELS_KEY, OMIT_KEY},
@@ -26,7 +26,7 @@ pub(crate) const ACTIONS: &[Action] = actions! {
     DescribeCapacityReservation => balancers::describe_capacity, "Nothing is ever reserved.";
     DescribeLoadBalancerAttributes => attributes::of_balancer, "";
     ModifyLoadBalancerAttributes => attributes::modify_balancer, "Deletion protection is enforced. The cross-zone and DNS attributes are only stored: all zones are always used. Others must have their default.";
-    CreateTargetGroup => groups::create, "Only TCP, and TCP or HTTP checks. An `ip` target must be an instance. A new target needs one pass, whatever `HealthyThresholdCount` is.";
+    CreateTargetGroup => groups::create, "TCP, UDP or TCP_UDP, with TCP or HTTP checks. An `ip` target must be an instance. A new target needs one pass, whatever `HealthyThresholdCount` is.";
     DescribeTargetGroups => groups::describe, "";
     ModifyTargetGroup => groups::modify, "";
     DeleteTargetGroup => groups::delete, "";
@@ -35,7 +35,7 @@ pub(crate) const ACTIONS: &[Action] = actions! {
     RegisterTargets => targets::register, "An instance need not run yet. The groups of one load balancer have at most 250 targets together.";
     DeregisterTargets => targets::deregister, "";
     DescribeTargetHealth => targets::describe_health, "A target of a public load balancer without a security group is `unhealthy` unless a rule lets `0.0.0.0/0` in.";
-    CreateListener => listeners::create, "Only TCP, forwarded to one target group; at most 16. `SslPolicy` is only stored.";
+    CreateListener => listeners::create, "TCP, UDP or TCP_UDP, forwarded to one target group; at most 16. `SslPolicy` is only stored.";
     DescribeListeners => listeners::describe, "";
     ModifyListener => listeners::modify, "The ports of a load balancer from `lb create` change only by `lb set`.";
     DeleteListener => listeners::delete, "";

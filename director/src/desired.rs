@@ -24,14 +24,28 @@ pub struct DesiredState {
     pub servers: BTreeMap<Ipv4Addr, u16>,
     /// The target groups, by id. A load balancer has these or servers of its own.
     pub groups: BTreeMap<String, Group>,
+    /// Targets that keep their open connections through a TCP port that now leads to another group.
+    pub draining: Vec<(u16, SocketAddrV4)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Group {
-    /// The ports of the load balancer that lead here.
-    pub ports: Vec<u16>,
     /// Without a port, each target is checked at its own.
     pub check: Check,
+    pub routes: BTreeMap<Protocol, Route>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Protocol {
+    Tcp,
+    Udp,
+}
+
+/// The way to a group by one protocol.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Route {
+    /// The ports of the load balancer that lead here.
+    pub ports: Vec<u16>,
     /// The weight of each target. Weight 0 means that it is draining.
     pub targets: BTreeMap<SocketAddrV4, u16>,
 }
@@ -75,10 +89,21 @@ impl Check {
 }
 
 impl Group {
+    /// Returns the targets of all protocols, with their weights.
+    pub fn targets(&self) -> BTreeMap<SocketAddrV4, u16> {
+        self.routes.values().flat_map(|route| route.targets.clone()).collect()
+    }
+
+    fn route(&mut self, word: &str) -> &mut Route {
+        self.routes.entry(if word.ends_with("-udp") { Protocol::Udp } else { Protocol::Tcp }).or_default()
+    }
+
     fn read(&mut self, words: &[&str]) -> Option<()> {
         match *words {
-            ["listen", port] => self.ports.push(port.parse().ok()?),
-            ["target", address, weight] => drop(self.targets.insert(address.parse().ok()?, weight.parse().ok()?)),
+            [word @ ("listen" | "listen-udp"), port] => self.route(word).ports.push(port.parse().ok()?),
+            [word @ ("target" | "target-udp"), address, weight] => {
+                self.route(word).targets.insert(address.parse().ok()?, weight.parse().ok()?);
+            }
             _ => self.check.read(words)?,
         }
         Some(())
@@ -91,7 +116,7 @@ impl DesiredState {
     pub fn read(text: &str) -> Option<Self> {
         let (mut addresses, mut nat, mut peer, mut min_healthy) = (None, false, None, 0);
         let (mut ports, mut servers, mut check) = (BTreeMap::new(), BTreeMap::new(), Check::default());
-        let mut groups: BTreeMap<String, Group> = BTreeMap::new();
+        let (mut groups, mut draining) = (BTreeMap::<String, Group>::new(), Vec::new());
         for line in text.strip_suffix("\nend\n")?.lines() {
             match line.split(' ').collect::<Vec<_>>()[..] {
                 ["address", vip, own] => addresses = vip.parse().ok().zip(own.parse().ok()),
@@ -101,10 +126,11 @@ impl DesiredState {
                 ["min-healthy", count] => min_healthy = count.parse().ok()?,
                 ["server", ip, weight] => drop(servers.insert(ip.parse().ok()?, weight.parse().ok()?)),
                 ["group", id, ref words @ ..] => groups.entry(id.into()).or_default().read(words)?,
+                ["drain", port, target] => draining.push((port.parse().ok()?, target.parse().ok()?)),
                 ref words => check.read(words)?,
             }
         }
-        addresses.map(|(vip, own)| Self { vip, own, nat, peer, ports, check, min_healthy, servers, groups })
+        addresses.map(|(vip, own)| Self { vip, own, nat, peer, ports, check, min_healthy, servers, groups, draining })
     }
 }
 

@@ -59,6 +59,10 @@ impl Health {
         changes
     }
 
+    pub fn is_in(&self) -> bool {
+        self.state == State::In
+    }
+
     /// Returns the state and the reason, as a report has them.
     pub fn told(&self) -> (&'static str, &str) {
         match self.state {

@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::desired::DesiredState;
+use crate::desired::{DesiredState, Protocol};
 
 /// Time after which keepalived is reloaded again if the kernel's table is still wrong.
 const AGAIN: Duration = Duration::from_secs(3);
@@ -22,11 +22,11 @@ const AGAIN: Duration = Duration::from_secs(3);
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Real servers by virtual server.
-type Table = BTreeMap<SocketAddrV4, BTreeMap<SocketAddrV4, Real>>;
+type Table = BTreeMap<(Protocol, SocketAddrV4), BTreeMap<SocketAddrV4, Real>>;
 /// Open connections by real server.
 pub type Connections = BTreeMap<SocketAddrV4, u64>;
-/// The weight of each target, by the port of its listener.
-pub type Routes = BTreeMap<u16, BTreeMap<SocketAddrV4, u16>>;
+/// The weight of each target, by the protocol and the port of its listener.
+pub type Routes = BTreeMap<(Protocol, u16), BTreeMap<SocketAddrV4, u16>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Real {
@@ -60,11 +60,11 @@ impl Lvs {
         let wanted = table(desired, weights, routes);
         let (found, connections) = read(&fs::read_to_string("/proc/net/ip_vs")?);
         let is_right = found == wanted;
-        self.configure(wanted, is_right)?;
         if self.filter != Some(desired.nat) {
             run("nft", [filter(desired).as_str()])?;
             self.filter = Some(desired.nat);
         }
+        self.configure(wanted, is_right)?;
         if is_right {
             self.wrong_since = None;
             // Adds the VIP last, because without the table clients would be refused.
@@ -147,12 +147,18 @@ fn table(desired: &DesiredState, weights: &BTreeMap<Ipv4Addr, u16>, routes: &Rou
             for (&ip, &weight) in weights {
                 // Direct routing leaves the packet as it is. The server's host changes the port.
                 let server = SocketAddrV4::new(ip, if nat { to } else { port });
-                table.entry(SocketAddrV4::new(address, port)).or_default().insert(server, Real { nat, weight });
+                table
+                    .entry((Protocol::Tcp, SocketAddrV4::new(address, port)))
+                    .or_default()
+                    .insert(server, Real { nat, weight });
             }
         }
-        for (&port, targets) in routes {
+        for (&(protocol, port), targets) in routes {
             for (&target, &weight) in targets {
-                table.entry(SocketAddrV4::new(address, port)).or_default().insert(target, Real { nat: true, weight });
+                table
+                    .entry((protocol, SocketAddrV4::new(address, port)))
+                    .or_default()
+                    .insert(target, Real { nat: true, weight });
             }
         }
     }
@@ -168,12 +174,15 @@ fn read(text: &str) -> (Table, Connections) {
     let (mut table, mut connections, mut service) = (Table::new(), Connections::new(), None);
     for line in text.lines() {
         match line.split_whitespace().collect::<Vec<_>>()[..] {
-            ["TCP", address, ..] => service = place(address),
-            ["->", server, method, weight, open, ..] => {
+            ["TCP", address, ..] => service = Some(Protocol::Tcp).zip(place(address)),
+            ["UDP", address, ..] => service = Some(Protocol::Udp).zip(place(address)),
+            ["->", server, method, weight, active, inactive, ..] => {
                 let (Some(service), Some(server), Ok(weight)) = (service, place(server), weight.parse()) else {
                     continue;
                 };
                 table.entry(service).or_default().insert(server, Real { nat: method == "Masq", weight });
+                // The kernel counts UDP flows as inactive.
+                let open = if service.0 == Protocol::Udp { inactive } else { active };
                 *connections.entry(server).or_default() += open.parse().unwrap_or(0);
             }
             _ => {}
@@ -184,8 +193,10 @@ fn read(text: &str) -> (Table, Connections) {
 
 fn configuration(table: &Table) -> String {
     let mut text = String::from("global_defs {\n router_id trefoil\n}\n");
-    for (service, servers) in table {
-        text += &format!("virtual_server {} {} {{\n lvs_sched wlc\n protocol TCP\n", service.ip(), service.port());
+    for ((protocol, service), servers) in table {
+        let (ip, port, protocol) =
+            (service.ip(), service.port(), if *protocol == Protocol::Udp { "UDP" } else { "TCP" });
+        text += &format!("virtual_server {ip} {port} {{\n lvs_sched wlc\n protocol {protocol}\n");
         for (server, Real { nat, weight }) in servers {
             let (ip, port, method) = (server.ip(), server.port(), if *nat { "NAT" } else { "DR" });
             text += &format!(" real_server {ip} {port} {{\n  lvs_method {method}\n  weight {weight}\n }}\n");
@@ -208,12 +219,16 @@ fn vrrp(DesiredState { vip, own, .. }: &DesiredState, peer: Ipv4Addr) -> String 
 /// Returns the packet filter's rules. With NAT the director sends from its own address, so that replies come back to it. With
 /// direct routing it sees no replies, and tracks no connections. It must not act as a router, or a neighbour could reach the
 /// servers from the director's address.
+///
+/// UDP that LVS has not taken is dropped, except DHCP and LVS's own sync. It would be tracked without NAT, and a steady flow would
+/// keep that entry for ever.
 fn filter(desired: &DesiredState) -> String {
     let untracked = if desired.nat { String::new() } else { format!("ip daddr {} notrack;", desired.vip) };
     format!(
         "flush ruleset; table ip director {{ chain in {{ type filter hook prerouting priority raw; {untracked} }}; \
          chain through {{ type filter hook forward priority filter; ct state new drop; }}; \
-         chain out {{ type nat hook postrouting priority srcnat; meta l4proto tcp masquerade; }}; }}"
+         chain left {{ type filter hook input priority 200; ct state new udp dport != 68 ip daddr != 224.0.0.81 drop; }}; \
+         chain out {{ type nat hook postrouting priority srcnat; meta l4proto tcp masquerade; meta l4proto udp masquerade; }}; }}"
     )
 }
 

@@ -135,7 +135,9 @@ impl Command {
                 | UserCommand::SignOn { details: Some(_), .. },
             ) => level::ACCOUNTS,
             Self::Cloud(CloudCommand::SetLbDomain { .. }) => level::KUBERNETES,
-            Self::Network(NetworkCommand::Set { .. }) => level::TRAFFIC,
+            Self::Network(NetworkCommand::Set { .. })
+            | Self::Balancer(BalancerCommand::Listen { protocol: Some(_), .. }) => level::TRAFFIC,
+            Self::Labelled(it) if it.command.level() > level::BASIS => it.command.level(),
             Self::Host(HostCommand::Describe { survey, .. }) if survey.encryption.is_some() => level::TUNNELS,
             Self::Offsite(command) if command.is_of_restores_level() => level::RESTORES,
             Self::Volume(VolumeCommand::Revert { .. } | VolumeCommand::BackUp { full: true, .. }) => level::INCREMENTS,

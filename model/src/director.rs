@@ -30,6 +30,8 @@ pub struct DirectorReport {
     pub failed: bool,
     pub servers_in: u16,
     pub servers_out: u16,
+    /// Its program knows UDP listeners. An older one skips them.
+    pub forwards_udp: bool,
 }
 
 impl DirectorReport {
@@ -50,7 +52,8 @@ impl DirectorReport {
             };
             u16::try_from(servers.lines().filter(is_counted).count()).unwrap_or(u16::MAX)
         };
-        Some(Self { failed, servers_in: count("in"), servers_out: count("out") })
+        let forwards_udp = servers.lines().any(|line| line == "forwards udp");
+        Some(Self { failed, servers_in: count("in"), servers_out: count("out"), forwards_udp })
     }
 }
 
@@ -68,12 +71,13 @@ pub enum DirectorState {
     Serves {
         servers_in: u16,
         servers_out: u16,
+        forwards_udp: bool,
     },
 }
 
 impl From<DirectorReport> for DirectorState {
-    fn from(DirectorReport { failed, servers_in, servers_out }: DirectorReport) -> Self {
-        if failed { Self::Failed } else { Self::Serves { servers_in, servers_out } }
+    fn from(DirectorReport { failed, servers_in, servers_out, forwards_udp }: DirectorReport) -> Self {
+        if failed { Self::Failed } else { Self::Serves { servers_in, servers_out, forwards_udp } }
     }
 }
 
@@ -130,10 +134,14 @@ mod tests {
         let read = |text| DirectorReport::read(text, |ip| ip.octets()[3] != 9);
         let text =
             "degraded\n10.0.0.2 in 3 \n10.0.0.3 out 0 port 80: refused\n10.0.0.4 joining 0 \n10.0.0.9 in 1 \nodd in\n";
-        assert_eq!(read(text), Some(DirectorReport { failed: false, servers_in: 1, servers_out: 1 }));
+        assert_eq!(
+            read(text),
+            Some(DirectorReport { failed: false, servers_in: 1, servers_out: 1, forwards_udp: false })
+        );
         assert_eq!(read("failed nft: no such file\n"), Some(DirectorReport { failed: true, ..Default::default() }));
         let targets = "degraded\ntg-1/10.0.0.9:80 in 0 \ntg-1/10.0.0.3:80 leaving 2 \ntg-2/10.0.0.3:22 out 0 refused\n";
         assert_eq!(read(targets), read(text));
+        assert_eq!(read("active\nforwards udp\n"), Some(DirectorReport { forwards_udp: true, ..Default::default() }));
         assert_eq!((read(""), read("odd\n")), (None, None));
     }
 }

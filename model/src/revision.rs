@@ -110,7 +110,8 @@ impl Revised for Balancer {
         let staying = self.servers.iter().filter(|(_, server)| server.leaves_at.is_none() && !server.made);
         let servers: Vec<_> = staying.map(|(vm, server)| (vm, server.weight)).collect();
         let groups = state.vms.get(&self.director).map(|vm| &vm.groups);
-        labelled(state, self, (&self.name, &self.listener, servers, &self.scaling, &self.front, self.protected, groups))
+        let front = self.front.clone().map(|front| crate::Front { former: Vec::new(), ..front });
+        labelled(state, self, (&self.name, &self.listener, servers, &self.scaling, front, self.protected, groups))
     }
 }
 

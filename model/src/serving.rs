@@ -51,6 +51,6 @@ impl DirectorState {
 
     /// Returns whether it forwards connections, and every server has failed its check.
     pub fn reaches_no_server(self) -> bool {
-        matches!(self, Self::Serves { servers_in: 0, servers_out: 1.. })
+        matches!(self, Self::Serves { servers_in: 0, servers_out: 1.., .. })
     }
 }

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use crate::{
-    Balancer, Cidr, Listener, NetworkId, Nic, Rates, Rule, SecurityGroup, SecurityGroupId, Sender, State, Traffic, Vm,
-    assignment::DesiredNic, setting,
+    Balancer, Cidr, Listener, NetworkId, Nic, Rates, Rule, SecurityGroup, SecurityGroupId, Sender, State, Traffic,
+    Transport, Vm, assignment::DesiredNic, setting,
 };
 
 pub use egress::CardFilter;
@@ -84,8 +84,12 @@ impl State {
         let tcp = |&port: &u16, from| Rule { traffic: Traffic::Tcp { first: port, last: port }, from };
         let Listener { ports, check_port, .. } = &balancer.listener;
         if balancer.is_directed_by(vm.id) {
-            let callers = |port: u16| self.callers_at(balancer, port).into_iter().map(move |from| tcp(&port, from));
-            let open = ports.keys().copied().filter(|_| vm.groups.is_empty()).flat_map(callers);
+            let callers = |(transport, port): (Transport, u16)| {
+                self.callers_at(balancer, transport, port)
+                    .into_iter()
+                    .map(move |from| Rule { traffic: transport.at(port), from })
+            };
+            let open = balancer.served_ports().filter(|_| vm.groups.is_empty()).flat_map(callers);
             return open.chain(directors.map(|from| Rule { traffic: Traffic::All, from })).collect();
         }
         directors.flat_map(|from| ports.values().chain(check_port).map(move |port| tcp(port, from))).collect()

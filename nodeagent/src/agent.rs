@@ -47,10 +47,7 @@ use crate::{
     clock,
     data::DataService,
     executor::Executor,
-    guard::{
-        deposit,
-        supervisor::{GuardProgram, Supervisor},
-    },
+    guard::supervisor::{GuardProgram, Supervisor},
     host::{Host, Shutdown},
     host_pools::HostPools,
     hypervisor::{
@@ -62,7 +59,7 @@ use crate::{
     lease::Leases,
     membership::{DataDir, Membership, controllers_of},
     metadata,
-    network::{CloudTag, Network, linux::LinuxNetwork, simulated::SimulatedNetwork},
+    network::Network,
     outbox::Outbox,
     relay::{self, Arrivals},
     session::{Heard, Introduction, Session},
@@ -71,6 +68,8 @@ use crate::{
     trust::{self, Trust},
     view::View,
 };
+
+mod network;
 
 /// Disk space that images must leave free, so that guests' disks can grow a little and the host can write logs.
 pub const DEFAULT_IMAGE_RESERVE_BYTES: u64 = 1 << 30;
@@ -208,25 +207,7 @@ async fn serve(config: AgentConfig, shutdown: BoxFuture<'_, ()>) -> Result<()> {
     let member = dir.membership()?;
     api::resolver::keep_in(&config.data);
     let hypervisor = open_hypervisor(&config, &member).await?;
-    // Dropping it ends the task.
-    let mut storing = JoinSet::new();
-    let network: Arc<dyn Network> = match config.hypervisor {
-        HypervisorChoice::Libvirt { .. } => {
-            let mut network = LinuxNetwork::open(CloudTag::of(&member.cluster), config.underlay).await?;
-            // This comes before the guard is replaced. Without nftables, the survey reports what the kernel lacks.
-            if let Ok(socket) = network.share_fail_closed(deposit::fetch(&config.data)) {
-                storing.spawn(deposit::keep_storing(config.data.clone(), socket));
-            }
-            if dir.has_networks_of_format_0() {
-                network.convert_format_0().await?;
-                dir.set_networks_of_format_0(false)?;
-            }
-            Arc::new(network)
-        }
-        HypervisorChoice::Simulated { ref effects, .. } => {
-            Arc::new(SimulatedNetwork::logging(effects.clone(), member.name.clone()))
-        }
-    };
+    let (network, _tasks) = network::open(&config, &dir, &member).await?;
     run_in(config, dir, member, hypervisor, network, shutdown).await
 }
 

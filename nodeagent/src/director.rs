@@ -102,11 +102,12 @@ pub fn configuration(own: Ipv4Addr, desired: &DesiredDirector) -> String {
     lines.push(format!("min-healthy {}", it.min_healthy));
     lines.extend(desired.servers.iter().map(|(ip, weight)| format!("server {ip} {weight}")));
     lines.extend(desired.groups.iter().flat_map(group_lines));
+    lines.extend(desired.draining.iter().map(|(port, target)| format!("drain {port} {target}")));
     lines.join("\n") + "\nend\n"
 }
 
-/// Each line begins with the group, so that a director which knows no groups skips it.
-fn group_lines(DesiredGroup { id, ports, check, targets }: &DesiredGroup) -> Vec<String> {
+/// Each line begins with the group, so that a director which knows no groups skips it. One that knows no UDP skips those words.
+fn group_lines(DesiredGroup { id, ports, check, targets, udp_ports, udp_targets }: &DesiredGroup) -> Vec<String> {
     let mut lines: Vec<String> = ports.iter().map(|port| format!("listen {port}")).collect();
     lines.push(format!("check {} {} {} {}", check.interval_millis, check.timeout_millis, check.rise, check.fall));
     lines.extend(check.port.map(|port| format!("check-port {port}")));
@@ -115,6 +116,8 @@ fn group_lines(DesiredGroup { id, ports, check, targets }: &DesiredGroup) -> Vec
         lines.extend(check.statuses.0.iter().map(|(first, last)| format!("check-status {first} {last}")));
     }
     lines.extend(targets.iter().map(|(target, weight)| format!("target {target} {weight}")));
+    lines.extend(udp_ports.iter().map(|port| format!("listen-udp {port}")));
+    lines.extend(udp_targets.iter().map(|(target, weight)| format!("target-udp {target} {weight}")));
     lines.into_iter().map(|line| format!("group {id} {line}")).collect()
 }
 
@@ -128,8 +131,14 @@ mod tests {
     fn silence_lasts_through_reboots_and_begins_anew_after_a_stop() {
         let ip = |last| Ipv4Addr::new(10, 0, 0, last);
         let servers = [(ip(2), 1), (ip(4), 0)].into();
-        let directs =
-            Some(DesiredDirector { vip: ip(9), peer: None, listener: Listener::default(), servers, groups: vec![] });
+        let directs = Some(DesiredDirector {
+            vip: ip(9),
+            peer: None,
+            listener: Listener::default(),
+            servers,
+            groups: vec![],
+            draining: vec![],
+        });
         let mut vms =
             [DesiredVm { directs, power: Power::Running, ..crate::network::contract::vm(VmId(7), "lb-shop") }];
         let (mut directors, began) = (Directors::default(), Instant::now());
@@ -164,6 +173,7 @@ mod tests {
             listener,
             servers: [(ip(2), 3), (ip(4), 0)].into(),
             groups: vec![],
+            draining: vec![],
         };
         assert_eq!(configuration(ip(8), &desired), include_str!("../../director/testdata/desired.txt"));
     }
@@ -177,9 +187,18 @@ mod tests {
             ports: vec![80, 8080],
             check: model::TargetCheck { kind, statuses, port: Some(81), ..Default::default() },
             targets: [target("10.0.0.2:80", 1), target("10.0.0.4:88", 0)].into(),
+            udp_ports: vec![80],
+            udp_targets: [target("10.0.0.2:80", 1), target("10.0.0.4:88", 0), target("10.0.0.5:80", 1)].into(),
         };
         let targets = [target("10.0.0.2:22", 1)].into();
-        let ssh = DesiredGroup { id: model::TargetGroupId(2), ports: vec![2222], check: Default::default(), targets };
+        let ssh = DesiredGroup {
+            id: model::TargetGroupId(2),
+            ports: vec![2222],
+            check: Default::default(),
+            targets,
+            udp_ports: vec![],
+            udp_targets: [].into(),
+        };
         let listener = Listener { ports: [].into(), forwarding: Forwarding::Nat, ..Listener::default() };
         let desired = DesiredDirector {
             vip: [10, 0, 0, 9].into(),
@@ -187,6 +206,7 @@ mod tests {
             listener,
             servers: [].into(),
             groups: vec![web, ssh],
+            draining: vec![(2222, "10.0.0.2:22".parse().unwrap()), (2222, "10.0.0.6:22".parse().unwrap())],
         };
         assert_eq!(configuration([10, 0, 0, 8].into(), &desired), include_str!("../../director/testdata/groups.txt"));
     }

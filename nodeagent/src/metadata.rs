@@ -280,6 +280,7 @@ mod tests {
         let nic = NicRef { network: network.network, mac: lease.mac, slot: 0, leaving: false };
         let director = DesiredDirector {
             groups: Vec::new(),
+            draining: Vec::new(),
             vip: [10, 0, 0, 9].into(),
             peer: None,
             listener: Default::default(),

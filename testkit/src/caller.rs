@@ -8,7 +8,7 @@ use std::{
     fmt,
     fs::File,
     io::{self, Read, Write},
-    net::{SocketAddr, TcpStream},
+    net::{SocketAddr, TcpStream, UdpSocket},
     process::Command,
     sync::{
         Arc, Mutex,
@@ -76,6 +76,12 @@ impl Caller {
     /// Fetches a page; returns the time that the connection took to open, and the page.
     pub fn get(&self, to: SocketAddr, path: &'static str, patience: Duration) -> io::Result<(Duration, String)> {
         self.spawn(move || get(to, path, 0, patience)).join().expect("a request does not panic")
+    }
+
+    /// Opens a UDP socket that hears only this address.
+    pub fn udp(&self, to: SocketAddr) -> io::Result<UdpSocket> {
+        let socket = self.spawn(|| UdpSocket::bind("0.0.0.0:0")).join().expect("a socket does not panic")?;
+        socket.connect(to).map(|()| socket)
     }
 
     /// Opens `rate` connections a second, without waiting for earlier ones, and keeps `held` long connections open.

@@ -149,15 +149,24 @@ pub(super) fn is_by_address(row: &proto::TargetGroup) -> bool {
     row.labels.hidden(BY_ADDRESS).is_some()
 }
 
+pub(super) const PROTOCOLS: &str = "TCP|UDP|TCP_UDP";
+/// The key of a group's protocol, unless that is TCP. Natively only listeners have one.
+const PROTOCOL: &str = "protocol";
+
+pub(super) fn protocol_of(row: &proto::TargetGroup) -> &str {
+    row.labels.hidden(PROTOCOL).unwrap_or("TCP")
+}
+
 pub(super) async fn create(cx: &Call) -> Answer {
     let name = take_name(cx)?;
     let by_address = cx.choice("TargetType", "instance|ip")?.is_some_and(|it| it == "ip");
     cx.only("IpAddressType", "ipv4")?;
     cx.only("QuicCidEncryptionEnabled", "false")?;
-    cx.choice("Protocol", "TCP")?.ok_or_else(|| Error::missing("Protocol"))?;
+    let protocol = cx.choice("Protocol", PROTOCOLS)?.ok_or_else(|| Error::missing("Protocol"))?;
     let port = take_port(cx, "Port")?.ok_or_else(|| Error::missing("Port"))?;
     let labels = tags::take(cx)?.into_iter().fold(Edits::default(), |edits, it| edits.label(it.key, it.value));
     let labels = if by_address { labels.hidden(BY_ADDRESS, "true") } else { labels };
+    let labels = if protocol == "TCP" { labels } else { labels.hidden(PROTOCOL, protocol.clone()) };
     let given = take_check(cx, "tcp")?;
     let check = given.check.unwrap_or_else(|| "tcp".into());
     let request = proto::TargetGroupRequest {
@@ -176,7 +185,11 @@ pub(super) async fn create(cx: &Call) -> Answer {
     };
     // AWS answers a second creation with the same settings like the first.
     let row = match all(cx).await?.into_iter().find(|row| row.labels.name_or(&row.name) == name) {
-        Some(row) if is_as_asked(&row, &request) && is_by_address(&row) == by_address => row,
+        Some(row)
+            if is_as_asked(&row, &request) && is_by_address(&row) == by_address && protocol_of(&row) == protocol =>
+        {
+            row
+        }
         Some(_) => {
             let why = format!("A target group named '{name}' exists, with other settings.");
             return Err(Error::new("DuplicateTargetGroupName", why));
@@ -247,7 +260,7 @@ fn described(cx: &Call, row: &proto::TargetGroup) -> Value {
     json!({
         "TargetGroupArn": arns::target_group_arn(cx, row),
         "TargetGroupName": row.labels.name_or(&row.name),
-        "Protocol": "TCP",
+        "Protocol": protocol_of(row),
         "Port": row.port,
         "VpcId": cx.id(&VPC, &row.network_id),
         "HealthCheckEnabled": true,

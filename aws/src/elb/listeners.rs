@@ -7,7 +7,7 @@ use api::{
 
 use super::{
     arns::{self, LISTENER},
-    at_most_one, balancers, groups, tags, take_port,
+    at_most_one, balancers, groups, named, tags, take_port,
 };
 use crate::prelude::*;
 
@@ -23,7 +23,13 @@ fn of(row: &proto::Balancer) -> Vec<proto::BalancerListener> {
     let own = |text: &String| {
         let port = text.split(':').next()?.parse().ok()?;
         let target_group = row.labels.name_or(&row.name).to_owned();
-        Some(proto::BalancerListener { number: port, port, target_group, target_group_id: groups::own_id(row) })
+        Some(proto::BalancerListener {
+            number: port,
+            port,
+            target_group,
+            target_group_id: groups::own_id(row),
+            protocol: "tcp".into(),
+        })
     };
     row.front.as_ref().map_or_else(|| row.ports.iter().filter_map(own).collect(), |front| front.listeners.clone())
 }
@@ -38,13 +44,14 @@ pub(super) async fn find(cx: &Call, arn: &str) -> Result<(proto::Balancer, proto
 
 /// What a creation or a change asks for.
 struct Asked {
+    protocol: Option<String>,
     port: Option<u32>,
     group: Option<String>,
     stored: Vec<(&'static str, String)>,
 }
 
 fn take(cx: &Call) -> Result<Asked> {
-    cx.only("Protocol", "TCP")?;
+    let protocol = cx.choice("Protocol", groups::PROTOCOLS)?;
     cx.only("MutualAuthentication.Mode", "off")?;
     let mut stored = Vec::from_iter(cx.text("SslPolicy").map(|policy| (POLICY, policy)));
     let group = match &cx.each("DefaultActions")[..] {
@@ -56,7 +63,7 @@ fn take(cx: &Call) -> Result<Asked> {
         }
         more => return Err(Error::unsupported("DefaultActions", format!("{} actions", more.len()), "one")),
     };
-    Ok(Asked { port: take_port(cx, "Port")?, group, stored })
+    Ok(Asked { protocol, port: take_port(cx, "Port")?, group, stored })
 }
 
 /// Returns the native id of the action's group, and its other members.
@@ -87,6 +94,24 @@ fn must_be_for_groups(row: &proto::Balancer, group: Option<&str>) -> Result<()> 
     group.and_then(groups::owner).map_or(Ok(()), |_| Err(Error::new("TargetGroupAssociationLimit", why)))
 }
 
+fn protocol_of(listener: &proto::BalancerListener) -> String {
+    if listener.protocol.is_empty() { "TCP".into() } else { listener.protocol.to_uppercase() }
+}
+
+/// Refuses a group of another protocol, as AWS does. One that is missing is left to the change.
+async fn must_match(cx: &Call, protocol: &str, group: &str) -> Result<()> {
+    match cx.read(calls::GetTargetGroup, named(cx, group)).await.optional()? {
+        Some(row) if groups::protocol_of(&row) != protocol => {
+            let why = format!(
+                "The listener has the protocol {protocol}, and the target group {}.",
+                groups::protocol_of(&row)
+            );
+            Err(Error::new("IncompatibleProtocols", why))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Gives a native refusal the code that ELB has for it.
 fn refusal(error: Error) -> Error {
     let Some(native) = error.native() else { return error };
@@ -108,33 +133,54 @@ fn answer(cx: &Call, row: &proto::Balancer, is_it: impl Fn(&proto::BalancerListe
 }
 
 pub(super) async fn create(cx: &Call) -> Answer {
-    if !cx.has("Protocol") {
-        return Err(Error::missing("Protocol"));
-    }
-    let (Asked { port, group, stored }, mut labels) = (take(cx)?, tags::take(cx)?);
+    let (Asked { protocol, port, group, stored }, mut labels) = (take(cx)?, tags::take(cx)?);
+    let protocol = protocol.ok_or_else(|| Error::missing("Protocol"))?;
     let (port, group) =
         (port.ok_or_else(|| Error::missing("Port"))?, group.ok_or_else(|| Error::missing("DefaultActions"))?);
     let mut row = balancers::take(cx).await?;
+    let is_it = |it: &proto::BalancerListener| it.port == port && protocol_of(it) == protocol;
     // AWS answers a second creation with the same settings like the first.
-    if !of(&row).iter().any(|it| it.port == port && it.target_group_id == group) {
+    if !of(&row).iter().any(|it| is_it(it) && it.target_group_id == group) {
         must_be_for_groups(&row, Some(&group))?;
+        must_match(cx, &protocol, &group).await?;
         labels.extend(stored.into_iter().map(|(key, value)| proto::Label { key: format!("{HIDDEN}{key}"), value }));
         let (tenant, port, target_group) = (cx.tenant(), Some(port), Some(group));
-        let request = proto::ListenerRequest { tenant, name: row.id, listener: 0, port, target_group, labels };
+        let request = proto::ListenerRequest {
+            tenant,
+            name: row.id,
+            listener: 0,
+            port,
+            target_group,
+            labels,
+            protocol: protocol.to_lowercase(),
+        };
         row = cx.change(calls::CreateListener, request).await.map_err(refusal)?;
     }
-    Ok(answer(cx, &row, |it| it.port == port))
+    Ok(answer(cx, &row, is_it))
 }
 
 pub(super) async fn modify(cx: &Call) -> Answer {
-    let Asked { port, group, stored } = take(cx)?;
+    let Asked { protocol, port, group, stored } = take(cx)?;
     let (row, old) = find(cx, &cx.required("ListenerArn")?).await?;
     must_be_for_groups(&row, group.as_deref())?;
+    let changes = protocol.as_ref().is_some_and(|it| *it != protocol_of(&old))
+        || group.as_ref().is_some_and(|it| *it != old.target_group_id);
+    if changes {
+        let protocol = protocol.clone().unwrap_or_else(|| protocol_of(&old));
+        must_match(cx, &protocol, group.as_ref().unwrap_or(&old.target_group_id)).await?;
+    }
     let labels = Edits::default().on(&row.id, &part(old.number));
     let labels = stored.into_iter().fold(labels, |edits, (key, value)| edits.hidden(key, value));
-    let (tenant, listener) = (cx.tenant(), old.number);
-    let request =
-        proto::ListenerRequest { tenant, name: row.id, listener, port, target_group: group, labels: Vec::new() };
+    let (tenant, listener, protocol) = (cx.tenant(), old.number, protocol.unwrap_or_default().to_lowercase());
+    let request = proto::ListenerRequest {
+        tenant,
+        name: row.id,
+        listener,
+        port,
+        target_group: group,
+        labels: Vec::new(),
+        protocol,
+    };
     let row = cx.change_labeled(calls::SetListener, request, &labels).await.map_err(refusal)?;
     Ok(answer(cx, &row, |it| it.number == listener))
 }
@@ -200,7 +246,7 @@ fn described(cx: &Call, row: &proto::Balancer, listener: &proto::BalancerListene
         "ListenerArn": arns::listener_arn(cx, row, listener.number),
         "LoadBalancerArn": arns::of_balancer(cx, row),
         "Port": listener.port,
-        "Protocol": "TCP",
+        "Protocol": protocol_of(listener),
         "SslPolicy": labels.hidden(POLICY),
         "DefaultActions": [action(cx, row, listener)],
     })

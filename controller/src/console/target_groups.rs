@@ -131,17 +131,21 @@ pub(super) async fn listeners(visit: &Visit<'_>, lb: &proto::Balancer, it: &str)
         @let removal = action!(DeleteListener, "{it}&listener={}", row.number);
         tr {
             td.number { (row.port) }
+            td { (row.protocol) }
             td { a href=(visit.link(&format!("/target-groups/{}", row.target_group_id))) { (row.target_group) } }
-            td { @if visit.may_change() { (form::button("Remove", &format!("port {}", row.port), &removal)) } }
+            td { @if visit.may_change() { (form::button("Remove", &format!("{} port {}", row.protocol, row.port), &removal)) } }
         }
     } };
     let (form, name) = (Form::new(visit, "listen"), lb.labels.shown(&lb.name));
-    let fields =
-        html! { (form.text("port", "TCP port", "80", "")) (form.choice("target_group", "Target group", "", groups)) };
+    let fields = html! {
+        (form.choice("protocol", "Protocol", "", [("tcp", "TCP"), ("udp", "UDP"), ("tcp_udp", "TCP and UDP")]))
+        (form.text("port", "Port", "80", ""))
+        (form.choice("target_group", "Target group", "", groups))
+    };
     let protection = if lb.protected { "Allow deletion" } else { "Protect against deletion" };
     Ok(html! {
         h2 { "Listeners" }
-        (table("listeners", &[">Port", "Target group", "Actions"], rows))
+        (table("listeners", &[">Port", "Protocol", "Target group", "Actions"], rows))
         @if visit.may_change() {
             (form.folded("Add a listener", fields, "Add", &action!(CreateListener, "{it}")))
             (form::delete(visit, &lb.id, name, &action!(DeleteBalancer, "{it}&_then=/load-balancers")))

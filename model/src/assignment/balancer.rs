@@ -9,8 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Balancer, Forwarding, GroupTarget, Listener, Mac, Nic, Phase, Server, State, TargetCheck, TargetGroup,
-    TargetGroupId, Timestamp, Vm, VmId, Wanted,
+    TargetGroupId, Timestamp, Transport, Vm, VmId, Wanted,
 };
+
+/// Keeps the desired state below the 64 KiB that a director reads.
+const MAX_DRAINING: usize = 250;
 
 /// The desired state of a load balancer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -22,17 +25,22 @@ pub struct DesiredDirector {
     /// Maps each server's address to its weight. Weight 0 means no new connections.
     pub servers: BTreeMap<Ipv4Addr, u16>,
     pub groups: Vec<DesiredGroup>,
+    /// The targets of former groups, each with the TCP port through which it keeps its open connections.
+    pub draining: Vec<(u16, SocketAddrV4)>,
 }
 
 /// A target group, as its director knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DesiredGroup {
     pub id: TargetGroupId,
-    /// The ports of the load balancer that lead here.
+    /// The TCP ports of the load balancer that lead here.
     pub ports: Vec<u16>,
     pub check: TargetCheck,
     /// Maps each target to its weight. Weight 0 means no new connections.
     pub targets: BTreeMap<SocketAddrV4, u16>,
+    pub udp_ports: Vec<u16>,
+    /// As `targets`, without those that are out of service: a UDP flow would stay with one of weight 0.
+    pub udp_targets: BTreeMap<SocketAddrV4, u16>,
 }
 
 /// The role of a network card in the traffic of a VIP.
@@ -81,24 +89,35 @@ impl State {
             listener: balancer.listener.clone(),
             servers: balancer.servers.iter().filter_map(server).collect(),
             groups: self.target_groups_behind(balancer).map(|group| self.desired_group(balancer, group)).collect(),
+            draining: self.draining_targets(balancer).take(MAX_DRAINING).collect(),
         }
     }
 
+    fn draining_targets<'a>(&'a self, balancer: &'a Balancer) -> impl Iterator<Item = (u16, SocketAddrV4)> {
+        balancer.former_groups().flat_map(move |former| {
+            let targets = self.target_groups().get(&former.group).into_iter().flat_map(|group| group.targets.keys());
+            targets
+                .filter_map(move |it| Some((former.port, SocketAddrV4::new(self.nic_at(balancer, it.vm)?.ip, it.port))))
+        })
+    }
+
     fn desired_group(&self, balancer: &Balancer, group: &TargetGroup) -> DesiredGroup {
-        let callers = self.callers_of(balancer, group);
-        let target = |(target, leaves_at): (&GroupTarget, &Option<Timestamp>)| {
-            let nic = self.nic_at(balancer, target.vm).filter(|_| self.first_refused(&callers, *target).is_none())?;
-            Some((
-                SocketAddrV4::new(nic.ip, target.port),
-                u16::from(leaves_at.is_none() && !self.vms().get(&target.vm)?.is_out_of_service()),
-            ))
-        };
-        DesiredGroup {
-            id: group.id,
-            ports: balancer.listeners().filter(|(_, it)| it.group == group.id).map(|(_, it)| it.port).collect(),
-            check: group.check.clone(),
-            targets: group.targets.iter().filter_map(target).collect(),
-        }
+        let [(ports, targets), (udp_ports, udp_targets)] = Transport::ALL.map(|transport| {
+            let ports: Vec<u16> =
+                balancer.listeners_by(transport).filter(|it| it.group == group.id).map(|it| it.port).collect();
+            let callers = self.callers_of(balancer, group, transport);
+            let target = |(target, leaves_at): (&GroupTarget, &Option<Timestamp>)| {
+                let is_off = self.vms().get(&target.vm)?.is_out_of_service();
+                let is_left_out = self.first_refused(&callers, *target, transport).is_some()
+                    || (is_off && transport == Transport::Udp);
+                let nic = self.nic_at(balancer, target.vm).filter(|_| !is_left_out)?;
+                Some((SocketAddrV4::new(nic.ip, target.port), u16::from(leaves_at.is_none() && !is_off)))
+            };
+            let targets: BTreeMap<_, _> =
+                group.targets.iter().filter(|_| !ports.is_empty()).filter_map(target).collect();
+            (ports, targets)
+        });
+        DesiredGroup { id: group.id, ports, check: group.check.clone(), targets, udp_ports, udp_targets }
     }
 
     pub(crate) fn desired_vips(&self, vm: VmId, nic: &Nic) -> Vec<DesiredVip> {

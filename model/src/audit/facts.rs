@@ -159,7 +159,10 @@ pub(super) fn of_balancer(state: &State, row: &Balancer) -> Facts {
     facts.extend(it.ports.iter().map(|(front, back)| ("ports", format!("{front}:{back}"))));
     if row.front.is_some() {
         let group = |id| name_of::<crate::TargetGroup>(state, &id);
-        facts = row.listeners().map(|(_, it)| ("listeners", format!("{} to {}", it.port, group(it.group)))).collect();
+        facts = row
+            .listeners()
+            .map(|(_, it)| ("listeners", format!("{} to {}", it.port_text(), group(it.group))))
+            .collect();
     }
     facts.extend(row.protected.then(|| ("protected", "yes".into())));
     if let Some(director) = state.vms().get(&row.director).filter(|_| state.quorum().level >= crate::level::AUTOMATION)

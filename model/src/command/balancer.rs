@@ -39,7 +39,7 @@ pub enum BalancerCommand {
         /// True if the servers are removed because they never passed their health check.
         failed: bool,
     },
-    /// End the drain time of a server that is leaving.
+    /// End the drain time of a server that is leaving. With the first director as `vm`, end that of the listeners' former groups.
     Release {
         balancer: BalancerId,
         vm: VmId,
@@ -91,6 +91,7 @@ pub enum BalancerCommand {
         port: Option<u16>,
         group: Option<TargetGroupId>,
         labels: LabelChange,
+        protocol: Option<crate::ListenerProtocol>,
     },
     /// Remove a listener.
     StopListening {

@@ -1,7 +1,7 @@
 //! The health of a load balancer: of its directors, of its servers, and of its autoscaling.
 
 use super::{Grade, Health, of_vm};
-use crate::{Balancer, State, Vm, VmId, director::DirectorState, setting};
+use crate::{Balancer, State, Transport, Vm, VmId, director::DirectorState, setting};
 
 /// `directors` is the result of [`State::director_states`]. Without a report, only what the state shows can be found, and a load
 /// balancer with no finding is unknown.
@@ -10,7 +10,7 @@ pub fn of_balancer(state: &State, row: &Balancer, directors: &[(VmId, DirectorSt
         return Health::of_suspended_tenant();
     }
     let checks = directors.iter().filter_map(|(_, director)| match *director {
-        DirectorState::Serves { servers_in, servers_out } => Some((servers_in.into(), servers_out.into())),
+        DirectorState::Serves { servers_in, servers_out, .. } => Some((servers_in.into(), servers_out.into())),
         _ => None,
     });
     // A director that has just started has not checked its servers yet, so the better report counts.
@@ -18,7 +18,7 @@ pub fn of_balancer(state: &State, row: &Balancer, directors: &[(VmId, DirectorSt
     let (mut health, mut needs_person) = of_directors(state, directors);
     if health.grade.serves() {
         let (servers, fail) = of_servers(state, row, checks);
-        let path = of_callers_path(state, directors);
+        let path = of_callers_path(state, directors).and(of_udp(row, directors));
         needs_person |= fail || path.grade != Grade::Ok;
         health = servers.and(health).and(path);
     }
@@ -54,6 +54,16 @@ fn of_callers_path(state: &State, directors: &[(VmId, DirectorState)]) -> Health
         })
     };
     directors.iter().filter_map(judge).fold(Health::default(), Health::and)
+}
+
+/// Finds UDP listeners that a director skips.
+fn of_udp(row: &Balancer, directors: &[(VmId, DirectorState)]) -> Health {
+    let is_older = |(_, it): &(VmId, DirectorState)| matches!(it, DirectorState::Serves { forwards_udp: false, .. });
+    if row.listeners_by(Transport::Udp).next().is_none() || !directors.iter().any(is_older) {
+        return Health::default();
+    }
+    Health::new(Grade::Degraded, "its image is too old for UDP listeners")
+        .remedy("An operator must run 'trefoil lb image'. Then create the load balancer again.")
 }
 
 /// Also returns whether a director is down, which needs a person.

@@ -5,7 +5,8 @@ use std::{collections::BTreeMap, fmt, net::Ipv4Addr, str::FromStr};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BalancerId, FloatingIpId, ImageId, NetworkId, SecurityGroupId, SubnetId, TargetGroupId, TenantId, Timestamp, VmId,
+    BalancerId, FloatingIpId, ImageId, NetworkId, SecurityGroupId, SubnetId, TargetGroupId, TenantId, Timestamp,
+    Traffic, VmId,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +30,7 @@ pub struct Balancer {
     pub failed: Vec<VmId>,
     /// The director of a pair that last took over from the other; `None` if none has.
     pub preferred: Option<VmId>,
-    /// Set if it leads to target groups. It then has no servers of its own, and `listener.ports` follows from its listeners.
+    /// Set if it leads to target groups. It then has no servers of its own, and `listener.ports` follows from its TCP listeners.
     pub front: Option<Front>,
     /// It cannot be deleted while this is set.
     pub protected: bool,
@@ -45,6 +46,16 @@ pub struct Front {
     pub last_number: u32,
     /// It was created with a public address, and keeps that. False below feature level 3.
     pub is_public: bool,
+    /// The groups that listeners led to before, the oldest first.
+    pub former: Vec<FormerGroup>,
+}
+
+/// A target group that keeps its open TCP connections through a port, until its drain time ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerGroup {
+    pub port: u16,
+    pub group: TargetGroupId,
+    pub until: Timestamp,
 }
 
 impl Front {
@@ -54,11 +65,64 @@ impl Front {
     }
 }
 
-/// Leads a TCP port of a load balancer to a target group.
+/// Leads a port of a load balancer to a target group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupListener {
     pub port: u16,
     pub group: TargetGroupId,
+    pub protocol: ListenerProtocol,
+}
+
+impl GroupListener {
+    /// Writes the port as people type it: `80`, `udp/53`.
+    pub fn port_text(&self) -> String {
+        match self.protocol {
+            ListenerProtocol::Tcp => self.port.to_string(),
+            protocol => format!("{}/{}", protocol.word(), self.port),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ListenerProtocol {
+    #[default]
+    Tcp,
+    Udp,
+    TcpUdp,
+}
+
+impl ListenerProtocol {
+    pub const ALL: [Self; 3] = [Self::Tcp, Self::Udp, Self::TcpUdp];
+
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Tcp => "tcp",
+            Self::Udp => "udp",
+            Self::TcpUdp => "tcp_udp",
+        }
+    }
+
+    pub fn has(self, transport: Transport) -> bool {
+        !matches!((self, transport), (Self::Tcp, Transport::Udp) | (Self::Udp, Transport::Tcp))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transport {
+    Tcp,
+    Udp,
+}
+
+impl Transport {
+    pub const ALL: [Self; 2] = [Self::Tcp, Self::Udp];
+
+    /// Returns the traffic to one port.
+    pub fn at(self, port: u16) -> Traffic {
+        match self {
+            Self::Tcp => Traffic::Tcp { first: port, last: port },
+            Self::Udp => Traffic::Udp { first: port, last: port },
+        }
+    }
 }
 
 /// The place of a new load balancer that will lead to target groups.
@@ -87,6 +151,26 @@ impl Balancer {
     /// Iterates over the listeners that lead to target groups, with their numbers.
     pub fn listeners(&self) -> impl Iterator<Item = (u32, GroupListener)> {
         self.front.iter().flat_map(|front| &front.listeners).map(|(number, listener)| (*number, *listener))
+    }
+
+    /// Iterates over the listeners that take this protocol.
+    pub fn listeners_by(&self, transport: Transport) -> impl Iterator<Item = GroupListener> {
+        self.listeners().map(|(_, listener)| listener).filter(move |listener| listener.protocol.has(transport))
+    }
+
+    /// Iterates over the protocols by which listeners lead to the group.
+    pub fn transports_to(&self, group: TargetGroupId) -> impl Iterator<Item = Transport> {
+        Transport::ALL.into_iter().filter(move |transport| self.listeners_by(*transport).any(|it| it.group == group))
+    }
+
+    /// Iterates over the ports that it serves, each with its protocol.
+    pub fn served_ports(&self) -> impl Iterator<Item = (Transport, u16)> {
+        let udp = self.listeners_by(Transport::Udp).map(|listener| (Transport::Udp, listener.port));
+        self.listener.ports.keys().map(|port| (Transport::Tcp, *port)).chain(udp)
+    }
+
+    pub fn former_groups(&self) -> impl Iterator<Item = &FormerGroup> {
+        self.front.iter().flat_map(|front| &front.former)
     }
 
     pub fn is_directed_by(&self, vm: VmId) -> bool {

@@ -46,11 +46,13 @@ impl State {
         self.woken_networks.extend(networks);
     }
 
-    /// Wakes the hosts of networks whose rules have changed. A new generation lets each say when it has applied them.
-    pub(super) fn tell_of_rules(&mut self, networks: &[NetworkId]) {
+    /// Wakes hosts, and those of networks, whose rules have changed. A new generation lets each say when it has applied them.
+    pub(super) fn tell_of_rules(&mut self, hosts: Vec<NodeId>, networks: &[NetworkId]) {
+        self.woken.extend(&hosts);
         self.wake_members(networks);
         if self.knows(crate::level::TRAFFIC) {
-            let hosts: BTreeSet<NodeId> = networks.iter().flat_map(|network| self.members(*network)).collect();
+            let hosts: BTreeSet<NodeId> =
+                networks.iter().flat_map(|network| self.members(*network)).chain(hosts).collect();
             hosts.into_iter().for_each(|host| self.renumber_node(host));
         }
     }
@@ -64,7 +66,7 @@ impl State {
             }
             None => return,
         }
-        self.tell_of_rules(&[network]);
+        self.tell_of_rules(Vec::new(), &[network]);
     }
 
     /// Wakes the hosts that share a network with this host's VMs.

@@ -254,6 +254,7 @@ impl Index {
         }
         let leaving = row.servers.iter().filter_map(|(vm, server)| Some((server.leaves_at?, row.id, *vm)));
         self.leaving_servers.extend(leaving);
+        self.leaving_servers.extend(row.former_groups().map(|former| (former.until, row.id, row.director)));
     }
     pub(super) fn remove_balancer(&mut self, row: &Balancer) {
         self.remove_name(row);
@@ -262,6 +263,9 @@ impl Index {
         }
         for vm in row.servers.keys().copied().chain(row.directors()) {
             forget(&mut self.balancers_by_vm, vm, row.id);
+        }
+        for former in row.former_groups() {
+            self.leaving_servers.remove(&(former.until, row.id, row.director));
         }
         for (vm, server) in &row.servers {
             if let Some(at) = server.leaves_at {

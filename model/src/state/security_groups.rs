@@ -26,10 +26,11 @@ impl State {
             let users = self.index.vms_by_security_group.get(&group.id).into_iter().flatten();
             for vm in users.filter_map(|id| self.vms.get(id)) {
                 hosts.extend(vm.hosts());
+                // A gateway filters the floating IPs of hosts without an uplink.
+                hosts.extend(vm.nics.first().and_then(|nic| self.gateways.get(&nic.network)).map(|it| it.node));
                 networks.extend(self.target_groups_of(vm.id).map(|target_group| target_group.network));
             }
         }
-        self.woken.extend(hosts);
-        self.tell_of_rules(&networks);
+        self.tell_of_rules(hosts, &networks);
     }
 }

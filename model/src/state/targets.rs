@@ -42,6 +42,12 @@ impl State {
         ids.into_iter().filter_map(|id| self.target_groups.get(&id))
     }
 
+    /// Iterates over the load balancers at which the group keeps its open connections, although a listener has left it.
+    pub(crate) fn balancers_draining(&self, group: &TargetGroup) -> impl Iterator<Item = &Balancer> + use<'_> {
+        let id = group.id;
+        self.owned::<Balancer>(group.tenant).filter(move |row| row.former_groups().any(|former| former.group == id))
+    }
+
     /// Counts the load balancer's servers and the targets of its groups, leaving or not.
     pub fn server_count(&self, row: &Balancer) -> usize {
         row.servers.len() + self.target_groups_behind(row).map(|group| group.targets.len()).sum::<usize>()

@@ -202,9 +202,14 @@ impl State {
         traffic: Traffic,
         at_vip: bool,
     ) -> Explanation {
-        let is_served = matches!(traffic, Traffic::Tcp { first, last } if (first..=last).all(|it| row.listener.ports.contains_key(&it)));
+        let serves = |by, first: u16, last| (first..=last).all(|port| row.served_ports().any(|it| it == (by, port)));
+        let is_served = match traffic {
+            Traffic::Tcp { first, last } => serves(crate::Transport::Tcp, first, last),
+            Traffic::Udp { first, last } => serves(crate::Transport::Udp, first, last),
+            _ => false,
+        };
         if !is_served && traffic != Traffic::Icmp {
-            let ports: Vec<String> = row.listener.ports.keys().map(|port| format!("tcp/{port}")).collect();
+            let ports: Vec<String> = row.served_ports().map(|(by, port)| by.at(port).to_string()).collect();
             return Explanation::never(format!("load balancer '{}' serves only {}", row.name, ports.join(", ")));
         }
         let is_direct = row.listener.forwarding == Forwarding::Direct;

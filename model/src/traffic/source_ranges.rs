@@ -5,16 +5,17 @@
 use std::collections::BTreeSet;
 
 use super::Explanation;
-use crate::{Balancer, GroupTarget, Nic, Rule, Sender, State, TargetGroup, Traffic, Vm};
+use crate::{Balancer, GroupTarget, Nic, Rule, Sender, State, TargetGroup, Traffic, Transport, Vm};
 
 impl State {
     /// Lists the senders that the directors let through to a group, and that each target must let in. Empty if the load balancer is
     /// private or has security groups.
-    pub fn callers_of(&self, balancer: &Balancer, group: &TargetGroup) -> Vec<Sender> {
+    pub fn callers_of(&self, balancer: &Balancer, group: &TargetGroup, transport: Transport) -> Vec<Sender> {
         if !self.is_open_to_outside(balancer) {
             return Vec::new();
         }
-        let ranges: BTreeSet<Sender> = group.staying().flat_map(|it| self.outside_ranges(balancer, it)).collect();
+        let ranges: BTreeSet<Sender> =
+            group.staying().flat_map(|it| self.outside_ranges(balancer, it, transport)).collect();
         match ranges.is_empty() || ranges.iter().any(Sender::is_all_ipv4) {
             true => vec![Sender::Anyone],
             false => ranges.into_iter().collect(),
@@ -22,16 +23,17 @@ impl State {
     }
 
     /// Names a caller that the target does not let in. Such a target gets no connections.
-    pub fn first_refused(&self, callers: &[Sender], target: GroupTarget) -> Option<String> {
-        let refuses = |caller: &&Sender| !self.senders_at(target).any(|sender| includes(sender, **caller));
+    pub fn first_refused(&self, callers: &[Sender], target: GroupTarget, transport: Transport) -> Option<String> {
+        let refuses = |caller: &&Sender| !self.senders_at(target, transport).any(|sender| includes(sender, **caller));
         callers.iter().find(refuses).map(|caller| range_text(caller).unwrap_or_else(|| "everybody".into()))
     }
 
     /// Lists the senders that a director without security groups lets in at a port.
-    pub(super) fn callers_at(&self, balancer: &Balancer, port: u16) -> Vec<Sender> {
-        let listener = balancer.listeners().find(|(_, listener)| listener.port == port);
-        let group = listener.and_then(|(_, listener)| self.target_groups().get(&listener.group));
-        let callers = group.map(|group| self.callers_of(balancer, group)).filter(|callers| !callers.is_empty());
+    pub(super) fn callers_at(&self, balancer: &Balancer, transport: Transport, port: u16) -> Vec<Sender> {
+        let listener = balancer.listeners_by(transport).find(|listener| listener.port == port);
+        let group = listener.and_then(|listener| self.target_groups().get(&listener.group));
+        let callers =
+            group.map(|group| self.callers_of(balancer, group, transport)).filter(|callers| !callers.is_empty());
         callers.unwrap_or_else(|| vec![Sender::Anyone])
     }
 
@@ -39,15 +41,19 @@ impl State {
     pub(super) fn let_in_for_source_ranges(&self, vm: &Vm, nic: &Nic) -> Vec<Rule> {
         let mut rules = Vec::new();
         for group in self.target_groups_of(vm.id).filter(|group| group.network == nic.network) {
-            let balancer = group.balancer.and_then(|id| self.balancers().get(&id));
-            let Some(balancer) = balancer.filter(|balancer| self.is_open_to_outside(balancer)) else { continue };
-            for target in group.targets.keys().copied().filter(|target| target.vm == vm.id) {
-                let ranges: Vec<Sender> = self.outside_ranges(balancer, target).collect();
-                if !ranges.is_empty() && !ranges.iter().any(Sender::is_all_ipv4) {
-                    let traffic = Traffic::Tcp { first: target.port, last: target.port };
-                    let directors = balancer.directors().filter_map(|id| self.nic_at(balancer, id));
-                    rules
-                        .extend(directors.map(|it| Rule { traffic, from: Sender::Range { first: it.ip, prefix: 32 } }));
+            let leading = group.balancer.and_then(|id| self.balancers().get(&id)).into_iter();
+            let leading = leading.flat_map(|row| row.transports_to(group.id).map(move |transport| (row, transport)));
+            let ways = leading.chain(self.balancers_draining(group).map(|row| (row, Transport::Tcp)));
+            for (balancer, transport) in ways.filter(|(balancer, _)| self.is_open_to_outside(balancer)) {
+                for target in group.targets.keys().copied().filter(|target| target.vm == vm.id) {
+                    let ranges: Vec<Sender> = self.outside_ranges(balancer, target, transport).collect();
+                    if !ranges.is_empty() && !ranges.iter().any(Sender::is_all_ipv4) {
+                        let traffic = transport.at(target.port);
+                        let directors = balancer.directors().filter_map(|id| self.nic_at(balancer, id));
+                        rules.extend(
+                            directors.map(|it| Rule { traffic, from: Sender::Range { first: it.ip, prefix: 32 } }),
+                        );
+                    }
                 }
             }
         }
@@ -56,9 +62,13 @@ impl State {
 
     /// Explains why a director has refused a caller, if its targets' source ranges are the cause.
     pub(super) fn outside_source_ranges(&self, director: &Vm, traffic: Traffic) -> Option<Explanation> {
-        let Traffic::Tcp { first: port, .. } = traffic else { return None };
+        let (transport, port) = match traffic {
+            Traffic::Tcp { first, .. } => (Transport::Tcp, first),
+            Traffic::Udp { first, .. } => (Transport::Udp, first),
+            _ => return None,
+        };
         let balancer = self.directed_by(director.id)?;
-        let callers = self.callers_at(balancer, port);
+        let callers = self.callers_at(balancer, transport, port);
         let ranges: Vec<String> = callers.iter().filter_map(range_text).collect();
         (!ranges.is_empty()).then(|| {
             let (name, ranges) = (&balancer.name, ranges.join(", "));
@@ -73,15 +83,22 @@ impl State {
     }
 
     /// Iterates over the IPv4 ranges that a target lets in, except those within its own network: these are for its neighbours.
-    fn outside_ranges(&self, balancer: &Balancer, target: GroupTarget) -> impl Iterator<Item = Sender> {
+    fn outside_ranges(
+        &self,
+        balancer: &Balancer,
+        target: GroupTarget,
+        transport: Transport,
+    ) -> impl Iterator<Item = Sender> {
         let network = self.networks().get(&balancer.network);
         let own = network.map(|it| Sender::Range { first: it.range.first, prefix: it.range.prefix });
         let is_ipv4 = |sender: &Sender| matches!(sender, Sender::Anyone | Sender::Range { .. });
-        self.senders_at(target).filter(is_ipv4).filter(move |sender| !own.is_some_and(|own| includes(own, *sender)))
+        self.senders_at(target, transport)
+            .filter(is_ipv4)
+            .filter(move |sender| !own.is_some_and(|own| includes(own, *sender)))
     }
 
-    fn senders_at(&self, target: GroupTarget) -> impl Iterator<Item = Sender> {
-        let traffic = Traffic::Tcp { first: target.port, last: target.port };
+    fn senders_at(&self, target: GroupTarget, transport: Transport) -> impl Iterator<Item = Sender> {
+        let traffic = transport.at(target.port);
         let groups = self.vms().get(&target.vm).into_iter().flat_map(|vm| self.groups_of(vm));
         groups.flat_map(|group| &group.rules).filter(move |rule| rule.traffic.covers(&traffic)).map(|rule| rule.from)
     }

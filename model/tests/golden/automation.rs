@@ -206,6 +206,7 @@ fn of_balancing() -> Vec<Command> {
             port: Some(80),
             group: Some(group),
             labels: change(),
+            protocol: None,
         }),
         Command::Balancer(B::StopListening { balancer, number: 1 }),
         Command::Balancer(B::Configure { balancer, protected: Some(true), groups: Some(groups), subnets: vec![] }),

@@ -20,6 +20,14 @@ pub fn entries() -> Vec<Entry> {
         }),
         Command::User(UserCommand::SignOn { identity: token, name: name(), role: Role::Auditor, token, details }),
         Command::Cloud(CloudCommand::SetLbDomain { domain: "lb.example.org".into() }),
+        Command::Balancer(BalancerCommand::Listen {
+            balancer: BalancerId(1),
+            number: None,
+            port: Some(53),
+            group: Some(TargetGroupId(1)),
+            labels: LabelChange::default(),
+            protocol: Some(ListenerProtocol::TcpUdp),
+        }),
         Command::Network(NetworkCommand::Set { network: NetworkId(1), mtu: Some(1390), pool: None, router: None }),
         Command::Offsite(OffsiteCommand::Practise),
         Command::Offsite(OffsiteCommand::Note {

@@ -231,7 +231,8 @@ fn a_dry_run_gives_the_refusal_that_a_growth_gets() {
 
 /// A pair's directors, each on its own host.
 const PAIR: [(VmId, NodeId); 2] = [(VmId(2), NodeId(1)), (VmId(3), NodeId(2))];
-const SERVES: Option<DirectorReport> = Some(DirectorReport { failed: false, servers_in: 0, servers_out: 0 });
+const SERVES: Option<DirectorReport> =
+    Some(DirectorReport { failed: false, servers_in: 0, servers_out: 0, forwards_udp: false });
 
 impl Cloud {
     /// A cloud with a pair on hosts that run real guests. The first director has a floating IP.
@@ -353,11 +354,12 @@ fn a_silent_director_is_passed_over_and_then_rebooted_with_growing_pauses() {
     use DirectorState::{Booting, Failed, Serves, Silent};
     let mut cloud = Cloud::with_pair(2);
     let (well, failed) = ((9000, 0, SERVES), Some(DirectorReport { failed: true, ..Default::default() }));
-    let checks = |servers_in, servers_out| Some(DirectorReport { failed: false, servers_in, servers_out });
-    let (cut_off, out) = ((900, 0, checks(0, 2)), Serves { servers_in: 0, servers_out: 2 });
+    let checks =
+        |servers_in, servers_out| Some(DirectorReport { failed: false, servers_in, servers_out, forwards_udp: false });
+    let (cut_off, out) = ((900, 0, checks(0, 2)), Serves { servers_in: 0, servers_out: 2, forwards_udp: false });
     let reaches = |seconds| (seconds, 0, checks(2, 0));
     for (said, state, planned, why) in [
-        ([well, well], Serves { servers_in: 0, servers_out: 0 }, vec![], "all is well"),
+        ([well, well], Serves { servers_in: 0, servers_out: 0, forwards_udp: false }, vec![], "all is well"),
         ([(1, 1, None), well], Booting, vec![], "its agent has restarted"),
         ([(900, 0, failed), well], Failed, vec![prefer(1)], "it cannot forward"),
         ([(900, 11, None), well], Silent, vec![prefer(1)], "it hangs"),

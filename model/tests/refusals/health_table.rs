@@ -172,7 +172,7 @@ fn a_tenant_sees_the_health_of_its_own_things_only() {
 }
 
 fn checks(servers_in: u16, servers_out: u16) -> Option<DirectorReport> {
-    Some(DirectorReport { failed: false, servers_in, servers_out })
+    Some(DirectorReport { failed: false, servers_in, servers_out, forwards_udp: false })
 }
 
 /// A cloud with a thing of every noun.

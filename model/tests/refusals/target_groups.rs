@@ -16,7 +16,7 @@ fn create(name: &str, public: bool) -> Command {
 
 fn listen(balancer: BalancerId, port: u16, group: TargetGroupId) -> Command {
     let (port, group, labels) = (Some(port), Some(group), LabelChange::default());
-    Command::Balancer(BalancerCommand::Listen { balancer, number: None, port, group, labels })
+    Command::Balancer(BalancerCommand::Listen { balancer, number: None, port, group, labels, protocol: None })
 }
 
 /// Returns a cloud whose machine is a target of two groups behind one load balancer.
@@ -142,4 +142,87 @@ fn a_load_balancer_has_a_name_only_in_the_operators_domain() {
     assert_eq!(cloud.state.lb_dns_name(&row).as_deref(), Some("lb-1.lb.test"));
     let found = ["lb-1.lb.test", "lb.test", "lb-2.lb.test", "lb-1.xlb.test"].map(|name| cloud.state.look_up_lb(name));
     assert_eq!(found, [Address(row.vip), Apex, Missing, OtherDomain]);
+}
+
+fn listen_by(number: Option<u32>, protocol: ListenerProtocol, port: u16, group: TargetGroupId) -> Command {
+    let (port, group, labels, protocol) = (Some(port), Some(group), LabelChange::default(), Some(protocol));
+    Command::Balancer(BalancerCommand::Listen { balancer: LB, number, port, group, labels, protocol })
+}
+
+fn desired(cloud: &Cloud) -> assignment::DesiredDirector {
+    invariant::check(&cloud.state).unwrap();
+    cloud.state.assignment(NodeId(2)).unwrap().vms.into_iter().find_map(|vm| vm.directs).unwrap()
+}
+
+/// Returns the cloud at the latest level, with a floating IP at its load balancer and these rules at its target.
+fn public_cloud(rules: Vec<Rule>) -> Cloud {
+    let mut cloud = cloud();
+    for level in level::AUTOMATION + 1..=level::LATEST {
+        cloud.done(Command::Cloud(CloudCommand::RaiseLevel { level }));
+    }
+    let (pool, director) = ([198, 51, 100, 1].into(), cloud.state.balancers().get(&LB).unwrap().director);
+    cloud.done(Command::FloatingIp(FloatingIpCommand::SetPool { ranges: vec![(pool, pool)] }));
+    cloud.done(Command::FloatingIp(FloatingIpCommand::Create { tenant: TENANT, vm: Some(director) }));
+    cloud.done(Command::SecurityGroup(SecurityGroupCommand::Create { tenant: TENANT, name: "default".into(), rules }));
+    cloud
+}
+
+const OFFICE: Sender = Sender::Range { first: std::net::Ipv4Addr::new(192, 0, 2, 0), prefix: 24 };
+
+#[test]
+fn udp_and_tcp_on_one_port_are_separate_listeners_with_their_own_callers() {
+    use {ListenerProtocol as P, Transport::*};
+    let rule = |traffic, from| Rule { traffic, from };
+    let mut cloud = public_cloud(vec![rule(Tcp.at(80), Sender::Anyone), rule(Udp.at(22), OFFICE)]);
+    cloud.done(listen_by(None, P::Udp, 80, SSH));
+    for protocol in P::ALL {
+        assert!(matches!(cloud.apply(listen_by(None, protocol, 80, WEB)), Err(Rejection::Exists { .. })));
+    }
+    assert!(matches!(cloud.apply(listen_by(None, P::Udp, 68, WEB)), Err(Rejection::Invalid { .. })));
+    // A UDP listener for which the target has no rule does not bar it from TCP.
+    cloud.done(listen_by(None, P::TcpUdp, 443, WEB));
+    let counts = |it: &DesiredGroup| (it.ports.clone(), it.targets.len(), it.udp_ports.clone(), it.udp_targets.len());
+    let seen: Vec<_> = desired(&cloud).groups.iter().map(counts).collect();
+    assert_eq!(seen, [(vec![80, 443], 1, vec![443], 0), (vec![2222], 0, vec![80], 1)]);
+
+    let (state, row) = (&cloud.state, cloud.state.balancers().get(&LB).unwrap());
+    let explain = |from: [u8; 4], traffic| {
+        state.explain_traffic_to_balancer(traffic::Caller::Outside(from.into()), row, traffic, false)
+    };
+    let (office, stranger) = ([192, 0, 2, 77], [203, 0, 113, 7]);
+    let asked = [
+        (office, Udp.at(80)),
+        (stranger, Tcp.at(80)),
+        (stranger, Udp.at(80)),
+        (office, Udp.at(443)),
+        (office, Udp.at(2222)),
+    ];
+    assert_eq!(asked.map(|(from, traffic)| explain(from, traffic).reaches), [true, true, false, false, false]);
+    let blocked = state.blocked_check(row, state.target_groups().get(&SSH).unwrap(), GroupTarget { vm: VM, port: 22 });
+    assert!(blocked.unwrap().contains("checked at tcp/22"));
+    let older =
+        [(row.director, director::DirectorState::Serves { servers_in: 2, servers_out: 0, forwards_udp: false })];
+    assert!(health::of_balancer(state, row, &older).reason.contains("too old for UDP"));
+}
+
+#[test]
+fn the_former_group_of_a_listener_keeps_its_connections_for_its_drain_time() {
+    let mut cloud = public_cloud(vec![Rule { traffic: Transport::Tcp.at(80), from: OFFICE }]);
+    let (lets_in, director) = (cloud.state.lets_in(cloud.vm()), cloud.state.balancers().get(&LB).unwrap().director);
+    let lead_to = |group| listen_by(Some(1), ListenerProtocol::Tcp, 80, group);
+    cloud.done(lead_to(SSH));
+    assert_eq!(desired(&cloud).draining, [(80, "10.0.0.2:80".parse().unwrap())]);
+    assert_eq!(cloud.state.lets_in(cloud.vm()), lets_in, "the director is still let in");
+    let release = Command::Balancer(BalancerCommand::Release { balancer: LB, vm: director });
+    assert!(is_stale(&cloud.apply(release.clone())), "its time is not over");
+    assert!(plan::press(&cloud.state, &Default::default(), cloud.state.now().plus_millis(60_000)).contains(&release));
+    cloud.index += 60;
+    cloud.done(release);
+    assert_eq!((desired(&cloud).draining, cloud.state.lets_in(cloud.vm()).len()), (vec![], 1));
+
+    cloud.done(lead_to(WEB));
+    cloud.done(lead_to(SSH));
+    assert_eq!(desired(&cloud).draining.len(), 1, "a group that has come back is no former one");
+    cloud.done(Command::TargetGroup(TargetGroupCommand::Delete { group: WEB }));
+    assert_eq!(cloud.state.balancers().get(&LB).unwrap().former_groups().count(), 0);
 }

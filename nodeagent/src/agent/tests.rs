@@ -37,7 +37,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::*;
-use crate::network::contract;
+use crate::network::{contract, simulated::SimulatedNetwork};
 
 mod lease;
 mod transfers;

@@ -122,6 +122,7 @@ fn found(level: u32, trouble: Trouble, desired: u32) -> World {
             port: Some(80),
             group,
             labels: Default::default(),
+            protocol: None,
         }),
         Command::LaunchTemplate(LaunchTemplateCommand::Create {
             tenant,

@@ -166,8 +166,21 @@ with refused("DuplicateListener"):
     elb.create_listener(**wish | {"DefaultActions": forward(ssh)})
 with refused("TargetGroupAssociationLimit"):
     elb.create_listener(**wish | {"LoadBalancerArn": inner["LoadBalancerArn"]})
-with refused(INVALID, "UDP"):
+with refused(INVALID, "TLS"):
+    elb.create_listener(**wish | {"Protocol": "TLS"})
+with refused("IncompatibleProtocols"):
     elb.create_listener(**wish | {"Protocol": "UDP"})
+by_udp, by_both = (new_group(f"{it.replace('_', '-')}-{RUN}", Protocol=it) for it in ("UDP", "TCP_UDP"))
+assert (by_udp["Protocol"], by_both["Protocol"], by_udp["HealthCheckProtocol"]) == ("UDP", "TCP_UDP", "TCP")
+udp = elb.create_listener(**wish | {"Protocol": "UDP", "DefaultActions": forward(by_udp["TargetGroupArn"])})["Listeners"]
+assert [(it["Protocol"], it["Port"]) for it in udp] == [("UDP", 80)]
+both = {"Protocol": "TCP_UDP", "DefaultActions": forward(by_both["TargetGroupArn"])}
+with refused("DuplicateListener"):
+    elb.create_listener(**wish | both)
+assert elb.modify_listener(ListenerArn=udp[0]["ListenerArn"], Port=53, **both)["Listeners"][0]["Protocol"] == "TCP_UDP"
+elb.delete_listener(ListenerArn=udp[0]["ListenerArn"])
+for it in (by_udp, by_both):
+    elb.delete_target_group(TargetGroupArn=it["TargetGroupArn"])
 with refused("ResourceInUse"):
     elb.delete_target_group(TargetGroupArn=web)
 config = {"TargetGroups": [{"TargetGroupArn": ssh, "Weight": 7}], "TargetGroupStickinessConfig": {"Enabled": False, "DurationSeconds": 9}}

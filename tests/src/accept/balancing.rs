@@ -19,6 +19,7 @@ use super::{Line, Seen, figure};
 
 mod directors;
 pub mod growth;
+mod listeners;
 
 /// An unused address in the hosts' own network.
 const FLOATING: &str = "10.77.200.1";
@@ -54,6 +55,11 @@ pub fn lines() -> Vec<Line> {
             what: "Guests: draining, adding, weighing, checking and scaling, under 50 new connections a second and 8 held",
             bar: "0 lost",
             attempt: || Box::pin(with_shop(changes)),
+        },
+        Line {
+            what: "Guests: udp/443 beside tcp/443, with 1,000 flows; a target dies under a flow; a listener gets another group",
+            bar: "spread within 10 %; 4,000 bytes pass; the flow moves within 4 s; no TCP connection is lost",
+            attempt: || Box::pin(with_shop(listeners::udp_and_drain)),
         },
         Line {
             what: "Guests: a pair's preferred director is stopped, and then the other hangs",

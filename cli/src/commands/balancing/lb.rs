@@ -47,14 +47,15 @@ pub enum LbCommand {
         #[command(flatten)]
         groups: listeners::GroupArgs,
     },
-    /// Leads a TCP port to a target group, for a load balancer that was created with --target-groups
-    #[command(after_help = "Example:\n  trefoil lb listen shop --port 80 --target-group web")]
+    /// Leads a port to a target group, for a load balancer that was created with --target-groups
+    #[command(after_help = "Examples:\n  trefoil lb listen shop --port 80 --target-group web\n  \
+                            trefoil lb listen shop --port udp/53 --target-group dns")]
     Listen {
         #[command(flatten)]
         lb: Named,
-        /// Port of the load balancer; one that has a listener gets the new group
+        /// Port of the load balancer: 80 for TCP, udp/53, or tcp_udp/53 for both; one that has a listener gets the new group
         #[arg(long)]
-        port: u32,
+        port: listeners::Port,
         /// Target group, name or id
         #[arg(long, value_name = "GROUP")]
         target_group: String,
@@ -64,9 +65,9 @@ pub enum LbCommand {
     Unlisten {
         #[command(flatten)]
         lb: Named,
-        /// Port of the load balancer
+        /// Port of the load balancer, as for 'listen'
         #[arg(long)]
-        port: u32,
+        port: listeners::Port,
     },
     /// Protects a load balancer against deletion, or sets who may call it
     #[command(after_help = "Example:\n  trefoil lb configure shop --protect yes")]

@@ -153,17 +153,28 @@ pub(in crate::service) fn called<T: Owned>(state: &State, row: &T) -> String {
 /// Shows the group without the directors' reports.
 pub(in crate::service) fn shown(state: &State, row: &TargetGroup) -> proto::TargetGroup {
     let balancer = balancer_of(state, row);
-    let callers = balancer.map(|balancer| state.callers_of(balancer, row)).unwrap_or_default();
+    let callers =
+        balancer.into_iter().flat_map(|it| it.transports_to(row.id).map(move |by| (by, state.callers_of(it, row, by))));
+    let callers: Vec<_> = callers.collect();
     let target = |(target, leaves_at): (&GroupTarget, &Option<Timestamp>)| {
         let vm = state.vms().get(&target.vm)?;
         let (word, reason) = match balancer {
             _ if leaves_at.is_some() => ("leaving", String::new()),
             None => ("unused", "no listener leads to its group".into()),
             Some(_) if !vm.keeps_running() => ("off", format!("its machine is {}", vm.status())),
-            Some(_) => state.first_refused(&callers, *target).map_or(("unknown", String::new()), |caller| {
-                let why = "as a public load balancer without a security group needs";
-                ("barred", format!("no rule lets {caller} in at tcp/{}, {why}", target.port))
-            }),
+            Some(balancer) => {
+                let refusal = |(by, callers): &(model::Transport, Vec<model::Sender>)| {
+                    let (caller, why) = (
+                        state.first_refused(callers, *target, *by)?,
+                        "as a public load balancer without a security group needs",
+                    );
+                    Some(format!("no rule lets {caller} in at {}, {why}", by.at(target.port)))
+                };
+                match callers.iter().find_map(refusal) {
+                    Some(why) => ("barred", why),
+                    None => ("unknown", state.blocked_check(balancer, row, *target).unwrap_or_default()),
+                }
+            }
         };
         Some(proto::GroupTarget {
             vm: vm.name.clone(),
@@ -211,7 +222,12 @@ fn tell(group: &mut proto::TargetGroup, report: &str) {
         target.connections = target.connections.max(connections.parse::<u32>().unwrap_or(0).into());
         // One director that reaches the target is proof that it works.
         if state != "leaving" && matches!((&*target.state, state), ("unknown" | "joining", _) | ("out", "in")) {
-            (target.state, target.reason) = (state.into(), show::plain(reason));
+            // A missing rule explains more than the check's timeout.
+            let is_explained = target.state == "unknown" && state != "in" && !target.reason.is_empty();
+            if !is_explained {
+                target.reason = show::plain(reason);
+            }
+            target.state = state.into();
         }
     }
 }

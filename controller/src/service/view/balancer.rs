@@ -41,6 +41,9 @@ pub(crate) fn balancer(state: &State, row: &Balancer) -> proto::Balancer {
         })
     };
     let port = |(own, to): (&u16, &u16)| if own == to { own.to_string() } else { format!("{own}:{to}") };
+    let udp = row.listeners_by(model::Transport::Udp);
+    let udp =
+        udp.filter_map(|it| Some(format!("udp/{}", port((&it.port, &state.target_groups().get(&it.group)?.port)))));
     let floating_ip = row.directors().find_map(|vm| state.floating_ip_of(vm));
     proto::Balancer {
         revision: state.revision(row),
@@ -50,7 +53,7 @@ pub(crate) fn balancer(state: &State, row: &Balancer) -> proto::Balancer {
         network: state.networks().get(&row.network).map(|network| network.name.clone()).unwrap_or_default(),
         address: row.vip.to_string(),
         dns_name: state.lb_dns_name(row).unwrap_or_default(),
-        ports: row.listener.ports.iter().map(port).collect(),
+        ports: row.listener.ports.iter().map(port).chain(udp).collect(),
         forwarding: row.listener.forwarding.word().into(),
         check: row.listener.check.to_string(),
         check_port: row.listener.check_port.unwrap_or(0).into(),
@@ -85,6 +88,7 @@ fn front(state: &State, front: &Front) -> proto::BalancerFront {
         port: it.port.into(),
         target_group: state.target_groups().get(&it.group).map(|row| called(state, row)).unwrap_or_default(),
         target_group_id: it.group.to_string(),
+        protocol: it.protocol.word().into(),
     };
     let subnet_ids = front.subnets.iter().map(ToString::to_string).collect();
     proto::BalancerFront { subnet_ids, listeners: front.listeners.iter().map(listener).collect() }

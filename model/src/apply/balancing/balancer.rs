@@ -101,8 +101,8 @@ impl State {
             C::CreateForGroups { tenant, name, network, flavor, pair, front } => {
                 self.create_balancer_for_groups(m, *tenant, name, (*network, flavor, *pair), front)
             }
-            C::Listen { balancer, number, port, group, labels } => {
-                self.listen(m, *balancer, *number, (*port, *group), labels)
+            C::Listen { balancer, number, port, group, labels, protocol } => {
+                self.listen(m, *balancer, *number, (*protocol, *port, *group), labels)
             }
             C::StopListening { balancer, number } => self.stop_listening(m, *balancer, *number),
             C::Configure { balancer, protected, groups, subnets } => {
@@ -262,6 +262,12 @@ impl State {
 
     fn release_server(&mut self, m: EntryContext, id: BalancerId, vm: VmId) -> Applied {
         let row = self.balancers.get(&id).cloned();
+        if let Some(row) =
+            row.clone().filter(|row| row.director == vm && row.former_groups().any(|it| it.until <= m.now))
+        {
+            self.forget_former_groups(row, |former| former.until <= m.now);
+            return Ok(Reply::Done);
+        }
         let leaves = |row: &Balancer| row.servers.get(&vm).and_then(|server| server.leaves_at);
         let Some(mut row) = row.filter(|row| leaves(row).is_some_and(|at| at <= m.now)) else {
             return Err(Rejection::Stale(format!("{vm} does not leave {id} now")));

@@ -145,6 +145,9 @@ impl State {
             let by = format!("a listener of load balancer '{}' leads to it", balancer.name);
             return Err(check::in_use(Noun::TargetGroup, &row.name, by));
         }
+        for balancer in self.balancers_draining(row).cloned().collect::<Vec<_>>() {
+            self.forget_former_groups(balancer, |former| former.group == id);
+        }
         self.remove_target_group(id);
         Ok(Reply::Done)
     }
@@ -174,7 +177,9 @@ impl State {
     /// Stores a group. The desired state and the charge of its load balancer's directors depend on it.
     fn change_target_group(&mut self, now: Timestamp, row: TargetGroup) {
         let balancer = row.balancer.and_then(|id| self.balancers.get(&id)).cloned();
+        let draining: Vec<_> = self.balancers_draining(&row).cloned().collect();
         self.put_target_group(row);
+        draining.into_iter().for_each(|balancer| self.put_balancer(balancer));
         if let Some(balancer) = balancer {
             self.change_servers(now, balancer);
         }

@@ -1,7 +1,9 @@
 //! Load balancers that lead to target groups: their creation, their listeners, and what `lb configure` sets.
 
+use std::{fmt, str::FromStr};
+
 use api::{
-    error::ApiError,
+    error::{ApiError, ErrorCode},
     proto::{
         Balancer, BalancerFront, BalancerListener, ConfigureBalancerRequest, CreateGroupBalancerRequest,
         ListenerRequest, NamedRef,
@@ -46,6 +48,46 @@ pub struct ConfigureArgs {
     no_security_groups: bool,
 }
 
+/// The port of a listener, with its protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Port {
+    protocol: &'static str,
+    number: u32,
+}
+
+impl Port {
+    const PROTOCOLS: [&str; 3] = ["tcp", "udp", "tcp_udp"];
+
+    /// An older controller names no protocol.
+    fn of(listener: &BalancerListener) -> Self {
+        Self {
+            protocol: Self::PROTOCOLS.into_iter().find(|it| *it == listener.protocol).unwrap_or("tcp"),
+            number: listener.port,
+        }
+    }
+}
+
+impl FromStr for Port {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (protocol, number) = text.split_once('/').unwrap_or(("tcp", text));
+        let protocol = Self::PROTOCOLS.into_iter().find(|it| it.eq_ignore_ascii_case(protocol));
+        let port = protocol.zip(number.parse().ok()).map(|(protocol, number)| Self { protocol, number });
+        port.ok_or("it must be like 80, tcp/80, udp/53 or tcp_udp/53")
+    }
+}
+
+impl fmt::Display for Port {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.protocol == "tcp" {
+            write!(f, "{}", self.number)
+        } else {
+            write!(f, "{}/{}", self.protocol, self.number)
+        }
+    }
+}
+
 pub(super) async fn create(
     (name, network): (String, Option<String>),
     (flavor, pair): (String, bool),
@@ -84,19 +126,31 @@ pub(super) async fn configure(args: ConfigureArgs, context: &Context) -> Result<
 }
 
 /// Returns a request for the listener at this port, whose number is 0 if there is none.
-async fn at_port(name: String, port: u32, context: &Context) -> Result<ListenerRequest, ApiError> {
+async fn at_port(name: String, port: Port, context: &Context) -> Result<ListenerRequest, ApiError> {
     let lb = read!(context, get_balancer, NamedRef { stale: false, ..context.named(name.clone()) })?;
-    let found = lb.front.into_iter().flat_map(|front| front.listeners).find(|it| it.port == port);
+    let found = lb.front.into_iter().flat_map(|front| front.listeners).find(|it| Port::of(it) == port);
     let listener = found.map_or(0, |it| it.number);
     Ok(ListenerRequest { tenant: context.tenant.clone(), name, listener, ..Default::default() })
 }
 
-pub(super) async fn listen(name: String, port: u32, group: String, context: &Context) -> Result<Balancer, ApiError> {
-    let body = ListenerRequest { port: Some(port), target_group: Some(group), ..at_port(name, port, context).await? };
-    if body.listener == 0 { change!(context, create_listener, body) } else { change!(context, set_listener, body) }
+pub(super) async fn listen(name: String, port: Port, group: String, context: &Context) -> Result<Balancer, ApiError> {
+    let (protocol, target_group) = (port.protocol.into(), Some(group));
+    let body =
+        ListenerRequest { port: Some(port.number), protocol, target_group, ..at_port(name, port, context).await? };
+    let lb = if body.listener == 0 {
+        change!(context, create_listener, body)
+    } else {
+        change!(context, set_listener, body)
+    }?;
+    if lb.front.iter().flat_map(|front| &front.listeners).any(|it| it.protocol.is_empty()) && port.protocol != "tcp" {
+        let undo = format!("trefoil lb unlisten {} --port {}", lb.name, port.number);
+        return Err(ErrorCode::Unimplemented
+            .error(format!("the controller is too old for UDP, and made a TCP listener; run '{undo}'")));
+    }
+    Ok(lb)
 }
 
-pub(super) async fn unlisten(name: String, port: u32, context: &Context) -> Result<Balancer, ApiError> {
+pub(super) async fn unlisten(name: String, port: Port, context: &Context) -> Result<Balancer, ApiError> {
     let body = at_port(name, port, context).await?;
     if body.listener == 0 {
         return Err(ApiError::not_found(format!("load balancer '{}' has no listener at port {port}", body.name)));
@@ -106,11 +160,13 @@ pub(super) async fn unlisten(name: String, port: u32, context: &Context) -> Resu
 
 /// Writes the listeners for a line: `80 to web, 2222 to ssh`.
 pub(super) fn text(front: &BalancerFront) -> String {
-    let each: Vec<String> = front.listeners.iter().map(|it| format!("{} to {}", it.port, it.target_group)).collect();
+    let each: Vec<String> =
+        front.listeners.iter().map(|it| format!("{} to {}", Port::of(it), it.target_group)).collect();
     if each.is_empty() { "no listeners".into() } else { format!("port {}", each.join(", ")) }
 }
 
 pub(super) fn table(front: &BalancerFront) -> String {
-    let row = |it: &BalancerListener| vec![it.port.to_string(), it.target_group.clone(), it.target_group_id.clone()];
+    let row =
+        |it: &BalancerListener| vec![Port::of(it).to_string(), it.target_group.clone(), it.target_group_id.clone()];
     Rows::new(&[">PORT", "TARGET GROUP", "ID"], front.listeners.iter().map(row)).render(None)
 }

@@ -2,7 +2,8 @@
 
 use api::{error::ApiError, proto};
 use model::{
-    Balancer, BalancerCommand, Command, FloatingIp, LabelChange, Network, NewFront, State, Subnet, TargetGroup,
+    Balancer, BalancerCommand, Command, FloatingIp, LabelChange, ListenerProtocol, Network, NewFront, State, Subnet,
+    TargetGroup,
 };
 
 use super::small;
@@ -88,7 +89,13 @@ fn listener(
     let group = |name: &str| resolve::id::<TargetGroup>(state, caller, &body.tenant, name);
     let group = body.target_group.as_deref().map(group).transpose()?;
     let port = body.port.map(|port| small("port", port)).transpose()?;
-    Ok(Command::Balancer(BalancerCommand::Listen { balancer, number, port, group, labels }))
+    let protocol = resolve::given(&body.protocol, |word| {
+        let protocol = ListenerProtocol::ALL.into_iter().find(|it| it.word() == word);
+        protocol.ok_or_else(|| ApiError::must_be("protocol", word, "tcp, udp or tcp_udp"))
+    })?;
+    // Before that level all listeners are for TCP, and saying so must not need it.
+    let protocol = protocol.filter(|it| *it != ListenerProtocol::Tcp || state.knows(model::level::TRAFFIC));
+    Ok(Command::Balancer(BalancerCommand::Listen { balancer, number, port, group, labels, protocol }))
 }
 
 pub(in crate::service) fn stop(

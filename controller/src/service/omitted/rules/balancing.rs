@@ -36,10 +36,12 @@ pub(super) fn rows() -> Vec<Row> {
         ("ConfigureBalancer", "subnets", Means("as it is")),
         ("CreateListener", "port target_group", Required),
         ("CreateListener", "labels", Means("none")),
+        ("CreateListener", "protocol", Means("tcp")),
+        ("SetListener", "protocol", Means("as it is")),
         ("CreateListener", "listener", Unused),
         ("SetListener DeleteListener", "listener", Required),
         ("SetListener", "port target_group", Kept),
         ("SetListener", "labels", Unused),
-        ("DeleteListener", "port target_group labels", Unused),
+        ("DeleteListener", "port target_group labels protocol", Unused),
     ]
 }

@@ -7,14 +7,16 @@ use std::{
 
 use super::{MOST_PORTS, MOST_SERVERS};
 use crate::{
-    Balancer, BalancerId, FloatingIp, Forwarding, Front, GroupListener, LabelChange, Listener, Network, NetworkId,
-    NewFront, Noun, Outside, Rejection, Reply, SecurityGroupId, State, Subnet, TargetGroup, TargetGroupId, TenantId,
-    Thing, VmId,
+    Balancer, BalancerId, FloatingIp, FormerGroup, Forwarding, Front, GroupListener, LabelChange, Listener,
+    ListenerProtocol, Network, NetworkId, NewFront, Noun, Outside, Rejection, Reply, SecurityGroupId, State, Subnet,
+    TargetGroup, TargetGroupId, TenantId, Thing, Transport, VmId,
     apply::{Applied, EntryContext, check},
 };
 
 /// Limits the subnets of a load balancer, which has at most one in each zone.
 const MOST_SUBNETS: u64 = 26;
+/// Hosts keep these UDP ports from crossing between guests.
+const DHCP_PORTS: [u16; 4] = [67, 68, 546, 547];
 
 impl State {
     pub(super) fn create_balancer_for_groups(
@@ -113,7 +115,7 @@ impl State {
         m: EntryContext,
         id: BalancerId,
         number: Option<u32>,
-        (port, group): (Option<u16>, Option<TargetGroupId>),
+        (protocol, port, group): (Option<ListenerProtocol>, Option<u16>, Option<TargetGroupId>),
         labels: &LabelChange,
     ) -> Applied {
         labels.check()?;
@@ -124,7 +126,12 @@ impl State {
             return Err(check::invalid("listener", "new", "given a port and a target group"));
         };
         check::between("port", port.into(), 1, u16::MAX.into())?;
-        if front.listeners.values().any(|other| other.port == port) {
+        let protocol = protocol.or(old.map(|old| old.protocol)).unwrap_or_default();
+        if protocol.has(Transport::Udp) && DHCP_PORTS.contains(&port) {
+            return Err(check::invalid("port", port, "another than DHCP's, for UDP"));
+        }
+        let overlaps = |other: ListenerProtocol| Transport::ALL.iter().any(|it| other.has(*it) && protocol.has(*it));
+        if front.listeners.values().any(|other| other.port == port && overlaps(other.protocol)) {
             return Err(check::exists(Noun::Listener, &format!("{}:{port}", row.name)));
         }
         let target = self.visible::<TargetGroup>(m, group)?;
@@ -138,8 +145,14 @@ impl State {
         }
         front.last_number += u32::from(number.is_none());
         let number = number.unwrap_or(front.last_number);
-        front.listeners.insert(number, GroupListener { port, group });
+        front.listeners.insert(number, GroupListener { port, group, protocol });
         check::between("listeners", front.listeners.len() as u64, 1, MOST_PORTS)?;
+        let former = old.filter(|old| old.protocol.has(Transport::Tcp) && self.knows(crate::level::TRAFFIC));
+        if let Some(GroupListener { port, group, .. }) = former
+            && let Some(former) = self.target_groups.get(&group).filter(|it| it.drain_millis > 0)
+        {
+            front.former.push(FormerGroup { port, group, until: m.now.plus_millis(former.drain_millis) });
+        }
         let row = Balancer { front: Some(front), ..row };
         check::between("targets", self.server_count(&row) as u64, 0, MOST_SERVERS)?;
         self.put_labels(Thing::of(&row).part(Front::part(number)), row.tenant, labels);
@@ -198,9 +211,20 @@ impl State {
     fn change_listeners(&mut self, m: EntryContext, mut row: Balancer, former: Option<TargetGroupId>) {
         former.into_iter().for_each(|group| self.lead_to(group, None));
         row.listeners().for_each(|(_, listener)| self.lead_to(listener.group, Some(row.id)));
-        let port = |(_, it): (u32, GroupListener)| Some((it.port, self.target_groups.get(&it.group)?.port));
-        row.listener.ports = row.listeners().filter_map(port).collect();
+        let tcp: Vec<GroupListener> = row.listeners_by(Transport::Tcp).collect();
+        row.listener.ports =
+            tcp.iter().filter_map(|it| Some((it.port, self.target_groups.get(&it.group)?.port))).collect();
+        if let Some(Front { former, .. }) = &mut row.front {
+            former.retain(|former| tcp.iter().any(|it| it.port == former.port && it.group != former.group));
+            former.drain(..former.len().saturating_sub(MOST_PORTS as usize));
+        }
         self.change_servers(m.now, row);
+    }
+
+    /// Ends the open connections of the former groups that `is_over` picks.
+    pub(in crate::apply) fn forget_former_groups(&mut self, mut row: Balancer, is_over: impl Fn(&FormerGroup) -> bool) {
+        row.front.iter_mut().for_each(|front| front.former.retain(|former| !is_over(former)));
+        self.put_balancer(row);
     }
 
     /// Records which load balancer leads to the group.
