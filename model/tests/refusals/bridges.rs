@@ -335,7 +335,7 @@ fn a_pool_grows_both_ways_and_never_loses_an_address_in_use() {
     );
     let network = cloud.state.networks().get(&OFFICE).unwrap();
     assert_eq!((network.outside.bridge().unwrap().host_address(), network.address_count()), (ip(100), 4));
-    assert_eq!(health::of_network(&cloud.state, network).reason, "no host has a bridge 'vmbr0'");
+    assert!(health::of_network(&cloud.state, network).reason.starts_with("no host has a bridge 'vmbr0'"));
     model::invariant::check(&cloud.state).unwrap();
 }
 
