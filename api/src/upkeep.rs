@@ -7,6 +7,9 @@ use crate::{
     status::RunStatus,
 };
 
+/// The step of a run that ends its fault on the host.
+pub const END_FAULT: &str = "end-fault";
+
 /// Returns what [`model::Offer::machine`] has for this machine.
 pub fn this_machine() -> String {
     let read = |file| std::fs::read(file).unwrap_or_default();
@@ -47,6 +50,14 @@ impl NodeRun {
             done,
             self.state_text(),
         ]
+    }
+
+    /// Says why a drill that has ended as `unknown` proves nothing.
+    pub fn doubt(&self) -> &'static str {
+        match &*self.kind {
+            "node-power" => "the host was back before it was lost, so nothing had to fail over; give a longer --hold",
+            _ => "the fault has shown no effect; 'journalctl -u trefoil-drill' on the node may say why",
+        }
     }
 
     /// Says where it is, or why it has stopped.

@@ -13,6 +13,8 @@ pub mod commands;
 pub mod config;
 mod context;
 pub mod image_file;
+#[cfg(feature = "agent")]
+pub mod interrupts;
 pub mod labels;
 pub mod moment;
 pub mod output;

@@ -14,7 +14,10 @@ use std::{
 use anyhow::{Context, Result, bail};
 use api::{
     listen::everywhere,
-    proto::{join_server::JoinServer, node_session_server::NodeSessionServer, series_peer_server::SeriesPeerServer},
+    proto::{
+        drill_lease_server::DrillLeaseServer, join_server::JoinServer, node_session_server::NodeSessionServer,
+        series_peer_server::SeriesPeerServer,
+    },
     session::MAX_FRAME_BYTES,
     tls::{self, CertificateAuthority, Credentials, Identity},
 };
@@ -257,6 +260,7 @@ fn router(core: &Arc<Core>, standard: &tonic::service::Routes) -> Router {
         .add_service(service::server(core))
         .add_service(admission)
         .add_service(sessions)
+        .add_service(DrillLeaseServer::new(crate::hosts::drill_lease::FaultLeases { core: core.clone() }))
         .add_service(SeriesPeerServer::new(series::Peer { core: core.clone() }))
         .add_service(core.replica.service())
 }

@@ -25,6 +25,13 @@ pub struct Placement {
     pub dir: PathBuf,
 }
 
+impl Placement {
+    /// Returns true if `--dir` names another directory than the environment or the default does.
+    pub fn is_typed(&self) -> bool {
+        self.dir != std::env::var_os("TREFOIL_DIR").map_or_else(default_dir, PathBuf::from)
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum LabHypervisor {

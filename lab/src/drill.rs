@@ -6,49 +6,50 @@
 //! ```
 //!
 //! `kind` lists the drills, `check` tests their preconditions, `run` runs one on a `stage`. `quorum`, `majority`, `clock`, `host`
-//! and `backup` are the faults, `heal` undoes them. `load`, `watch` and `truth` observe, and write into the `record`. `timeline`,
-//! `report` and `page` are pure functions that evaluate and present the observations. `kept` stores the results, `schedule` lets
-//! systemd run drills. `scene` creates and removes a drill's own resources.
+//! and `backup` are the faults, and `heal` undoes them. `live` follows a fault that an installed cloud stages. `load`, `watch` and
+//! `truth` observe, and write into the `record`. `timeline`, `report` and `page` are pure functions that evaluate and present the
+//! observations. `kept` stores the results, `schedule` lets systemd run drills. `tenant` and `scene` are a drill's own resources.
 //!
 //! Drills use only the public API and the description of a `trefoil up` cloud. Deliberately not here: random faults and
 //! consistency checks; `jepsen` has those.
 
-use std::{path::PathBuf, time::Duration};
-
 use anyhow::{Context, Result};
-use api::error::ErrorCode;
-use clap::{Args, Subcommand, ValueEnum};
+use api::{error::ErrorCode, proto::NodeRun};
+use clap::{Subcommand, ValueEnum};
 use cli::{
     arguments::Global,
     moment::now_millis,
     output::{self, Format, Rows},
-    quantity::duration,
 };
 use serde::Serialize;
 
-use crate::Placement;
-
 use kind::{About, Kind};
+pub use options::RunArgs;
 use report::{Distribution, Report, Verdict, distributions, overall};
 
 mod ask;
 mod backup;
 mod check;
 mod clock;
+mod forecast;
 mod heal;
 mod host;
 mod kept;
 mod kind;
+mod live;
 mod load;
 mod majority;
+mod options;
 mod page;
 mod quorum;
 mod record;
+mod repairs;
 mod report;
 mod run;
 mod scene;
 mod schedule;
 mod stage;
+mod tenant;
 mod text;
 mod timeline;
 mod truth;
@@ -72,76 +73,9 @@ Examples:
   trefoil drill run leader-kill --report report.html
   trefoil drill run node-power --image disk.qcow2 --times 20
   trefoil drill run leader-transfer --live --tenant acme
+  trefoil drill run node-power --live --node rack2 --rehearsal
 
 Exit status: 0 passed, 1 failed, 4 refused before anything was done, 6 unknown: the fault is not proved";
-
-#[derive(Args, Clone, Debug)]
-pub struct RunArgs {
-    /// Drill to run
-    #[arg(value_enum)]
-    kind: Kind,
-    #[command(flatten)]
-    how: How,
-    /// Write the report to this file too, as a page for a browser
-    #[arg(long, value_name = "FILE")]
-    report: Option<PathBuf>,
-    /// Keep the result (JSON) and the page in this directory, named after the time; the newest hundred of each drill stay
-    #[arg(long, value_name = "DIRECTORY")]
-    keep: Option<PathBuf>,
-    /// Run everything but the fault; the verdict is always unknown
-    #[arg(long)]
-    rehearsal: bool,
-    /// Node that a live agent-hang or node-power hits
-    #[arg(long, requires = "live")]
-    node: Option<String>,
-}
-
-/// Options that `drill run` and `drill schedule` share.
-#[derive(Args, Clone, Debug)]
-pub struct How {
-    #[command(flatten)]
-    placement: Placement,
-    /// Use the cloud in the client's configuration instead of the 'trefoil up' cloud; the node or the tenant must allow it
-    #[arg(long)]
-    live: bool,
-    /// Number of runs, one after the other
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=MOST_RUNS))]
-    times: u16,
-    /// Create machines for the drill from this disk image, and remove them afterwards
-    #[arg(long, value_name = "FILE", conflicts_with = "live")]
-    image: Option<PathBuf>,
-    /// Number of these machines [default: one per host]
-    #[arg(long, requires = "image", value_parser = clap::value_parser!(u16).range(1..=MOST_MACHINES))]
-    machines: Option<u16>,
-    /// Recovery policy of these machines when their host is lost
-    #[arg(long, requires = "image", value_enum, default_value_t = Recovery::Exclusive)]
-    recovery: Recovery,
-    /// Time that the fault lasts after its expected effect was seen
-    #[arg(long, value_name = "TIME", value_parser = duration, default_value = "3s")]
-    hold: Duration,
-}
-
-/// Limits the runs to about a day: each takes half a minute.
-const MOST_RUNS: i64 = 2880;
-/// Limits the machines to the address range of the drill's own network.
-const MOST_MACHINES: i64 = 200;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Recovery {
-    /// Stopped when the lease ends, then re-created elsewhere: never runs twice
-    Exclusive,
-    /// Keeps running while its host is cut off, and is re-created elsewhere: runs twice for a time
-    Available,
-}
-
-impl Recovery {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Exclusive => "exclusive",
-            Self::Available => "available",
-        }
-    }
-}
 
 /// Result of `drill run`.
 #[derive(Serialize)]
@@ -151,6 +85,9 @@ struct Outcome {
     runs: Vec<Report>,
     /// Resources of the drill that could not be removed.
     left: Vec<String>,
+    /// The last run of a live fault, as `node runs` shows it.
+    #[serde(flatten)]
+    node_run: Option<NodeRun>,
 }
 
 /// Lists, schedules or runs drills.
@@ -175,30 +112,27 @@ async fn dispatch(command: DrillCommand, global: &Global, format: Format) -> Res
         DrillCommand::Schedule(args) => return schedule::schedule(args, global, format).await,
         DrillCommand::Run(args) => args,
     };
-    if args.how.live && args.kind.is_run_by_cloud() {
-        if args.report.is_some() || args.keep.is_some() || args.rehearsal || args.how.times > 1 {
-            return Err(check::refused(
-                "the cloud runs this drill, and keeps its report: it takes only --node and --hold",
-            )
-            .into());
+    args.how.must_suit(args.kind, global)?;
+    // Until the end, the files say that there is no result: a killed drill must not leave the last one's verdict standing.
+    let began_at = now_millis();
+    let no_result = |verdict: &str, why: &str| {
+        write_page(&args, || page::without_result(args.kind, verdict, why))?;
+        args.keep.as_ref().map_or(Ok(()), |folder| kept::keep_reason(folder, args.kind, began_at, verdict, why))
+    };
+    no_result("did not end", "it is under way, or its command was killed")?;
+    let (runs, left) = match run::all(&args, global).await {
+        Ok(played) => played,
+        Err(error) => {
+            no_result("did not run", &format!("{error:#}"))?;
+            return Err(error);
         }
-        let (kind, nodes, hold_millis) =
-            (args.kind.name(), args.node.into_iter().collect(), args.how.hold.as_millis().try_into()?);
-        let body = api::proto::StartNodeRunRequest { kind, nodes, hold_millis, ..Default::default() };
-        return Ok(cli::commands::quorum::node::runs::drill(body, global, format).await?);
-    }
-    let played = run::all(&args, global).await;
-    if let (Err(error), Some(folder)) = (&played, &args.keep) {
-        kept::keep_refusal(folder, args.kind, now_millis(), &format!("{error:#}"))?;
-    }
-    let (runs, left) = played?;
-    let outcome = Outcome { verdict: overall(&runs), distributions: distributions(&runs), runs, left };
+    };
+    let node_run = runs.last().and_then(|it| it.node_run.clone());
+    let outcome = Outcome { verdict: overall(&runs), distributions: distributions(&runs), runs, left, node_run };
     let page = || page::render(&outcome.runs, &outcome.distributions);
-    if let Some(path) = &args.report {
-        std::fs::write(path, page()).with_context(|| format!("cannot write {}", path.display()))?;
-    }
+    write_page(&args, page)?;
     if let Some(folder) = &args.keep {
-        kept::keep(folder, args.kind, now_millis(), &serde_json::to_string_pretty(&outcome)?, &page())?;
+        kept::keep(folder, args.kind, began_at, &serde_json::to_string_pretty(&outcome)?, &page())?;
     }
     output::print(format, &outcome, || text::render(&outcome.runs, &outcome.distributions, &outcome.left))?;
     let name = args.kind.name();
@@ -208,6 +142,11 @@ async fn dispatch(command: DrillCommand, global: &Global, format: Format) -> Res
         Verdict::Failed => Err(ErrorCode::Failed.error(format!("the drill {name} failed")).into()),
         Verdict::Unknown => Err(ErrorCode::Unproven.error(format!("nothing is proved by this run of {name}")).into()),
     }
+}
+
+fn write_page(args: &RunArgs, page: impl FnOnce() -> String) -> Result<()> {
+    let Some(path) = &args.report else { return Ok(()) };
+    std::fs::write(path, page()).with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn list(all: &[About]) -> String {

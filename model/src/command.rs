@@ -211,8 +211,9 @@ impl Command {
         match self {
             Self::Alert(AlertCommand::CreateReceiver { receiver, .. }) => receiver.format.is_some(),
             Self::Upkeep(UpkeepCommand::AdvanceRun { news: RunNews::Claimed { alerts, .. }, .. }) => !alerts.is_empty(),
+            Self::Upkeep(UpkeepCommand::StartRun { order }) => order.max_outage_millis > 0,
             Self::Alert(AlertCommand::NoteAddresses { .. })
-            | Self::Upkeep(UpkeepCommand::AdvanceRun { news: RunNews::Probe(_), .. })
+            | Self::Upkeep(UpkeepCommand::AdvanceRun { news: RunNews::Probe(_) | RunNews::Staged, .. })
             | Self::ScalingGroup(ScalingGroupCommand::NoteChecks { .. }) => true,
             _ => false,
         }

@@ -1,11 +1,14 @@
 //! The one check whether a host may go down now, and the judgement of a run's stages (ADR 0123).
 
 use crate::{
-    ControllerId, Downtime, Node, NodeId, NodeRun, NodeState, RunKind, RunNews, RunStage, State, Status, StoragePoolId,
+    ControllerId, Downtime, Node, NodeId, NodeRun, NodeState, RunNews, RunStage, State, Status, StoragePoolId,
     Telemetry, Timestamp, Wanted, director::DirectorState, placement::Failed, plan::moves,
 };
 
+mod drill;
 mod verify;
+
+pub use drill::FaultLease;
 
 /// After this time, a host that went down as planned is overdue.
 const PLANNED_MILLIS: u64 = 20 * 60_000;
@@ -147,6 +150,7 @@ impl Findings {
             RunStage::Check | RunStage::Drain | RunStage::Claim | RunStage::Recheck => {
                 verify::regression(state, telemetry, run)
             }
+            RunStage::Return if run.order.kind.is_drill() => return self.judge_return(state, run, node, now),
             RunStage::Return | RunStage::Verify => verify::failed_vm(state, run),
             _ => None,
         };
@@ -197,28 +201,6 @@ impl Findings {
             })
             .or_else(|| vm.map(|vm| format!("machine {} is {}", vm.name, vm.status())))
             .or_else(|| pools.next())
-    }
-
-    /// Looks for the proof of a drill's fault. The entry that records it shows that the cloud takes writes meanwhile.
-    pub fn effect(&self, state: &State, run: &NodeRun, node: &Node, now: Timestamp) -> Option<RunNews> {
-        let up_millis = self.voter_on(state, node.id).map(|it| it.up_millis);
-        let has_restarted = state.downtimes.get(&node.id).is_some_and(|it| it.incarnation < node.incarnation);
-        let effect = match run.order.kind {
-            RunKind::NodePower if node.state == NodeState::Lost => "it is lost",
-            RunKind::NodePower if has_restarted => "it has come back before it was lost",
-            _ if node.state == NodeState::Lost => return Some(RunNews::Failed("it was declared lost".into())),
-            RunKind::AgentHang if node.state == NodeState::AgentAway => {
-                "its agent is away, and its guard keeps the lease"
-            }
-            RunKind::LeaderKill if up_millis?.is_none_or(|up| up < now.millis_since(run.stage_since)) => {
-                "its controller has ended, and the cloud has a leader"
-            }
-            RunKind::ControllerPartition if up_millis?.is_none() => {
-                "its controller is cut off, and the others take writes"
-            }
-            _ => return None,
-        };
-        run.effect_at.is_none().then(|| RunNews::Effect(effect.into()))
     }
 }
 

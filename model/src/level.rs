@@ -86,6 +86,8 @@ pub const CEPH_DISKS: u32 = 4;
 pub const INCREMENTS: u32 = 4;
 /// The level at which updates and scaling groups check their results, and deliveries are kept for each address (ADR 0135, 0136).
 pub const CHECKED_AUTOMATION: u32 = 4;
+/// The level at which a drill records when its fault began and what became of each VM, and can limit outages (ADR 0138).
+pub const DRILLS: u32 = 4;
 
 impl crate::State {
     /// Returns whether the cloud has reached a feature level.

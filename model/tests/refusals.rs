@@ -18,6 +18,7 @@ mod careful;
 mod ceph_disks;
 mod chains;
 mod deadlines;
+mod drills;
 mod everyday;
 mod floating;
 mod forecasts;

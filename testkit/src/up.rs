@@ -43,6 +43,15 @@ impl Up {
 
     /// Does the same as `with`, with another program, such as a released one.
     pub fn of(binary: PathBuf, variables: &[(&str, &std::path::Path)]) -> Self {
+        Self::start(binary, variables, "simulated")
+    }
+
+    /// Does the same as `begin`, with hosts that have their own libvirt and network. It needs root.
+    pub fn with_libvirt() -> Self {
+        Self::start(binary().expect("the binary is built"), &[], "libvirt")
+    }
+
+    fn start(binary: PathBuf, variables: &[(&str, &std::path::Path)], hypervisor: &str) -> Self {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let dir =
             std::env::temp_dir().join(format!("tfd-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed)));
@@ -50,7 +59,7 @@ impl Up {
         remover.args(["-c", r#"read -r _; exec "$0" down"#]).arg(&binary).env("TREFOIL_DIR", &dir);
         let remover = remover.stdin(Stdio::piped()).spawn().expect("sh runs");
         let (up, port) = (Self { binary, dir, remover }, free_ports(PORTS).unwrap().to_string());
-        let mut command = up.command(&["up", "--hypervisor", "simulated", "--base-port", &port]);
+        let mut command = up.command(&["up", "--hypervisor", hypervisor, "--base-port", &port]);
         let output = command.envs(variables.iter().copied()).output().expect("the binary runs");
         assert!(output.status.success(), "no cloud came up: {}", String::from_utf8_lossy(&output.stderr));
         up

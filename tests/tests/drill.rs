@@ -15,6 +15,9 @@ use nix::{
 };
 use serde_json::Value;
 
+mod harmless;
+mod lacking;
+
 /// Time limit for a named condition. If it is not true by then, it will not become true.
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -73,6 +76,10 @@ fn report(output: &Output) -> (Value, i32) {
     let all: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("no report: {e}: {said}"));
     let last = all["runs"].as_array().and_then(|runs| runs.last()).cloned();
     (last.unwrap_or_else(|| panic!("no run: {said}")), output.status.code().unwrap_or(-1))
+}
+
+fn signal(child: &Child, signal: Signal) {
+    kill(Pid::from_raw(child.id().cast_signed()), signal).unwrap();
 }
 
 /// Reads the drill's output until a line contains `what`.
@@ -210,6 +217,9 @@ fn cut_power(up: &Up, vm: &str) {
     let homes = report["timeline"]["homes"].as_array().unwrap();
     assert!(homes.iter().any(|home| home["vm"] == vm && home["run"] == "off"), "its end was not seen");
     assert_eq!(report["losses"][0]["window_millis"], Value::Null, "it has no backup, so all is lost");
+    let (forecast, outcome) = (&report["forecast"]["vms"][0], &report["vms"][0]);
+    assert_eq!((&forecast["fate"], &forecast["id"]), (&"restarts".into(), &outcome["vm"]));
+    assert!(measured(report, "outage") > 4_000_000 && outcome["node"] != report["target"], "{outcome}");
 }
 
 /// Steps the clock an hour forward and an hour back. Neither the cloud's time nor a bill may gain or lose an hour.
@@ -248,8 +258,10 @@ fn scheduled(up: &Up) {
     assert!(printed.contains("OnCalendar=Mon *-*-* 03:00") && fs::read_dir(&units).unwrap().count() == 0, "{printed}");
     let bad = schedule(&["leader-transfer", "--calendar", "daily\nExecStart=/bin/false"]);
     assert_eq!(bad.status.code(), Some(2), "{bad:?}");
-    let live = schedule(&["node-power", "--calendar", "daily", "--live"]);
-    assert!(String::from_utf8_lossy(&live.stderr).contains("runs only by 'drill run'"), "{live:?}");
+    let live =
+        schedule(&["node-power", "--calendar", "daily", "--live", "--node", "h2", "--accept-data-loss", "--print"]);
+    let live = String::from_utf8_lossy(&live.stdout).into_owned();
+    assert!(live.contains("--node h2 --accept-data-loss") && !live.contains("--tenant"), "{live}");
     let live = schedule(&["disk-full", "--calendar", "daily", "--live"]);
     assert!(String::from_utf8_lossy(&live.stderr).contains("on a live cloud it would hurt others"), "{live:?}");
     assert!(schedule(&["leader-transfer", "--calendar", calendar, "--hold", "1s"]).status.success());
@@ -341,7 +353,7 @@ fn two_homes(up: &Up, vm: &str) {
 fn stopped_by_a_person(up: &Up) {
     let (mut child, mut told) = up.begin_drill(&["leader-kill", "--hold", "10m"]);
     heard(&mut told, "a write that was begun after it is acknowledged");
-    kill(Pid::from_raw(child.id().cast_signed()), Signal::SIGINT).unwrap();
+    signal(&child, Signal::SIGINT);
     heard(&mut told, "stopped by a person");
     let rest: Vec<String> = told.map_while(Result::ok).collect();
     let mut stdout = String::new();

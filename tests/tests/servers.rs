@@ -33,6 +33,12 @@ fn a_fourth_server_takes_the_data_and_the_monitor_of_one_that_is_removed_while_i
 }
 
 #[test]
+#[ignore = "make test-long PART=servers"]
+fn live_drills_prove_a_failover_and_their_faults_end_when_nobody_wants_them() {
+    three("drills");
+}
+
+#[test]
 #[ignore = "make test-long PART=lvm"]
 fn used_disks_are_refused_and_an_osd_on_lvm_serves_on_debian_13() {
     let _alone = turn("machines");

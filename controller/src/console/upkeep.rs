@@ -107,8 +107,9 @@ pub(super) async fn runs(visit: &Visit<'_>) -> Result<Page, ApiError> {
     };
     let drills = model::RunKind::ALL.into_iter().filter(|it| it.is_drill()).map(|it| (it.word(), it.word()));
     let of_drill = html! {
-        p.question { "The fault is real. node-power costs the node's machines what they have not written." }
+        p.question { "The fault is real. node-power resets the node, and is refused if a machine would lose flushed data." }
         (drill.choice("kind", "Drill", "", drills)) (drill.text("nodes", "Node", "", "Only for agent-hang and node-power."))
+        (drill.tick("accept_data_loss", "Let machines go back to their backups", false))
     };
     let body = html! {
         @if visit.is_operator() {

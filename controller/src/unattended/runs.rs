@@ -14,6 +14,8 @@ use crate::core::Core;
 const PAUSE: Duration = Duration::from_millis(500);
 /// Pause before Ceph is asked the same again, which costs a host half a second of CPU.
 const CEPH_PAUSE: Duration = Duration::from_secs(3);
+/// After this time the lease of a fault has expired, also on a host that does not answer.
+const FAULT_END_TIMEOUT_MILLIS: u64 = 15_000;
 const SELDOM: Duration = Duration::from_secs(20);
 
 pub(super) async fn work(core: &Core) {
@@ -66,9 +68,7 @@ async fn look(core: &Core, number: u64, run: &NodeRun, node: &Node) -> Result<Ru
     match run.stage {
         RunStage::Update | RunStage::Reboot => {
             if run.waits_for.is_empty() {
-                if core.replica.members().len() > 1
-                    && core.replica.read(|state| state.node_of(core.replica.id())) == Some(node.id)
-                {
+                if core.replica.members().len() > 1 && leads_on(core, node) {
                     // A controller that stops tries it again.
                     let _ = core.replica.hand_over().await;
                 }
@@ -79,21 +79,22 @@ async fn look(core: &Core, number: u64, run: &NodeRun, node: &Node) -> Result<Ru
             }
             step(run.stage.word()).await
         }
+        // It is cancelled. The fault is not ordered any more.
+        RunStage::Fault if !run.failure.is_empty() => end_fault(core, number, node).await,
         RunStage::Fault => {
             let (findings, now) = (core.findings(None).await, core.replica.now());
             let effect = |state: &State| findings.effect(state, run, state.nodes().get(&node.id)?, now);
             match core.replica.read(effect) {
                 Some(news) => Ok(news),
-                // A host that is back answers before it has a session.
-                None => step(run.order.kind.word()).await.and_then(|news| match news {
-                    RunNews::Done
-                        if run.effect_at.is_none() && now.millis_since(run.stage_since) < 2 * run.order.millis =>
-                    {
-                        Err("it has shown no effect yet".into())
-                    }
-                    news => Ok(news),
-                }),
+                None => step(run.order.kind.word()).await,
             }
+        }
+        RunStage::Release if run.order.kind.is_drill() => {
+            let has_expired = core.replica.now().millis_since(run.stage_since) > FAULT_END_TIMEOUT_MILLIS;
+            if has_expired { Ok(RunNews::Done) } else { end_fault(core, number, node).await }
+        }
+        RunStage::Claim if run.order.kind.hits_leader() && !leads_on(core, node) => {
+            Ok(RunNews::Failed("its controller no longer leads".into()))
         }
         RunStage::Release => set_noout(core, run, node, false).await.map(|()| RunNews::Done),
         RunStage::Check
@@ -113,6 +114,19 @@ async fn look(core: &Core, number: u64, run: &NodeRun, node: &Node) -> Result<Ru
             }
             Ok(news)
         }
+    }
+}
+
+fn leads_on(core: &Core, node: &Node) -> bool {
+    core.replica.read(|state| state.node_of(core.replica.id())) == Some(node.id)
+}
+
+/// Waits until the host has undone the run's fault. An agent of 0.2.0 refuses the step: only its timer ends a fault.
+async fn end_fault(core: &Core, number: u64, node: &Node) -> Result<RunNews, String> {
+    match core.run_step(node, number, api::upkeep::END_FAULT, 0).await {
+        Ok(reply) if reply.done || !reply.failure.is_empty() => Ok(RunNews::Done),
+        Ok(_) => Err("its fault is being undone".into()),
+        Err(_) => Err("its agent does not answer".into()),
     }
 }
 

@@ -9,7 +9,7 @@ use api::{
 };
 
 /// Rows per page: the most that a controller returns.
-const PAGE: u32 = 1000;
+pub const PAGE: u32 = 1000;
 
 /// `ask!(client, get_vm, body)` makes a read-only call and returns its reply.
 macro_rules! ask {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use api::{
     defaults::REHEARSAL_MILLIS,
     error::ErrorCode,
@@ -19,6 +19,8 @@ use super::{
 
 /// Limits the wait for somebody else's rehearsal of the same backup. The cloud limits each rehearsal.
 const BUSY_TIMEOUT: Duration = Duration::from_mins(30);
+/// Limits the wait for a host with capacity for the rehearsal.
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Rehearses `named`; without any, the first machine that has a backup.
@@ -37,6 +39,7 @@ pub async fn run(stage: &mut Stage, named: &[Vm]) -> Result<()> {
         for vm in &vms {
             if let Err(error) = rehearse(stage, vm).await {
                 stage.findings.unrecovered.push(format!("{}: {error:#}", vm.name));
+                stage.heal().await;
             }
         }
     }
@@ -48,11 +51,15 @@ async fn rehearse(stage: &mut Stage, vm: &Vm) -> Result<()> {
     let (began, tenant) = (stage.record.now(), vm.tenant.clone());
     let begun = begin(stage, vm).await?;
     stage.heals.push(Heal::EndRehearsal { tenant: tenant.clone(), image: begun.id.clone() });
+    let asked = Instant::now();
     let image = loop {
         let image =
             ask!(stage.client, get_image, NamedRef { tenant: tenant.clone(), name: begun.id.clone(), stale: false })?;
         if image.rehearsal.is_none() || image.rehearsed != begun.rehearsed {
             break image;
+        }
+        if image.rehearsal.is_some_and(|it| it.node.is_empty()) && asked.elapsed() > PLACEMENT_TIMEOUT {
+            bail!("no host has the capacity to boot its backup {}", image.name);
         }
         sleep(POLL_INTERVAL).await;
     };

@@ -23,23 +23,26 @@ pub fn refused(why: impl Into<String>) -> ApiError {
     ErrorCode::Precondition.error(why)
 }
 
+/// Refuses a drill that is not made for a live cloud, or not for the lab.
+pub fn place(kind: Kind, is_live: bool) -> Result<(), ApiError> {
+    let about = kind.about();
+    if !is_live && kind == Kind::ControllerPartition {
+        return Err(refused("controller-partition needs --live"));
+    }
+    if is_live && !about.live && !kind.is_run_by_cloud() {
+        let why = format!("{} runs on {} only; on a live cloud it would hurt others", kind.name(), about.runs_on);
+        return Err(refused(why));
+    }
+    Ok(())
+}
+
 /// Checks the preconditions that need no request to the cloud.
 ///
 /// # Errors
 /// Why it cannot run here.
 pub fn kind(kind: Kind, cloud: Option<&Cloud>) -> Result<(), ApiError> {
-    let about = kind.about();
-    match cloud {
-        Some(_) if kind == Kind::ControllerPartition => return Err(refused("controller-partition needs --live")),
-        None if kind.is_run_by_cloud() => {
-            return Err(refused(format!("on a live cloud, {} runs only by 'drill run'", kind.name())));
-        }
-        _ => {}
-    }
-    let Some(cloud) = cloud else {
-        let why = format!("{} runs on {} only; on a live cloud it would hurt others", kind.name(), about.runs_on);
-        return if about.live { Ok(()) } else { Err(refused(why)) };
-    };
+    place(kind, cloud.is_none())?;
+    let Some(cloud) = cloud else { return Ok(()) };
     if kind == Kind::ClockStep && clock::library().is_none() {
         return Err(refused(
             "clock-step gives one controller a wall clock of its own by libfaketime: install the package libfaketime",
@@ -61,7 +64,7 @@ pub fn kind(kind: Kind, cloud: Option<&Cloud>) -> Result<(), ApiError> {
 ///
 /// # Errors
 /// What is wrong with it.
-pub async fn health(kind: Kind, client: &Client) -> Result<(), ApiError> {
+pub async fn health(kind: Kind, is_live_fault: bool, client: &Client) -> Result<(), ApiError> {
     let status = ask::status(client).await?;
     let voters = status.controllers.iter().filter(|c| matches!(&*c.role, "leader" | "voter")).count();
     if let Some(missing) = status.controllers.iter().find(|c| !matches!(&*c.role, "leader" | "voter")) {
@@ -74,7 +77,9 @@ pub async fn health(kind: Kind, client: &Client) -> Result<(), ApiError> {
     if !status.hashes_agree {
         return Err(refused("the states of the controllers differ"));
     }
-    if let Some(node) = ask::nodes(client).await?.into_iter().find(|node| node.state() != NodeState::Up) {
+    // A large cloud always has a host that is away. It decides itself whether another may go down.
+    let nodes = if is_live_fault { Vec::new() } else { ask::nodes(client).await? };
+    if let Some(node) = nodes.into_iter().find(|node| node.state() != NodeState::Up) {
         return Err(refused(format!("the host {} is {}", node.name, node.state)));
     }
     let checked = ask!(client, quorum_check, QuorumCheckRequest {})?;
@@ -94,8 +99,12 @@ pub async fn health(kind: Kind, client: &Client) -> Result<(), ApiError> {
 
 /// Returns true if the machine would be re-created elsewhere when its host is lost now.
 pub fn would_move(vm: &Vm) -> bool {
-    let safe = vm.backups.as_ref().is_some_and(|backups| backups.safe_at_millis > 0);
-    matches!(&*vm.recovery, "exclusive" | "available") && (vm.disposable || safe)
+    let safe = vm.loses_nothing || vm.backups.as_ref().is_some_and(|backups| backups.safe_at_millis > 0);
+    is_meant_to_move(vm) && (vm.disposable || safe)
+}
+
+pub fn is_meant_to_move(vm: &Vm) -> bool {
+    matches!(&*vm.recovery, "exclusive" | "available")
 }
 
 /// Checks that there is a machine to lose or to back up.
@@ -167,11 +176,14 @@ mod tests {
     }
 
     #[test]
-    fn on_a_live_cloud_nothing_is_hurt() {
+    fn a_live_cloud_gets_only_the_drills_that_are_made_for_it() {
         let allowed: Vec<String> =
             Kind::value_variants().iter().filter(|k| kind(**k, None).is_ok()).map(|k| k.name()).collect();
-        assert_eq!(allowed, ["leader-transfer", "backup-restore"]);
-        let refusal = kind(Kind::NodePower, None).unwrap_err();
+        assert_eq!(
+            allowed,
+            ["leader-kill", "leader-transfer", "node-power", "agent-hang", "backup-restore", "controller-partition"]
+        );
+        let refusal = kind(Kind::DiskFull, None).unwrap_err();
         assert_eq!((refusal.code.as_str(), refusal.kind.exit_status()), ("precondition", 4));
     }
 

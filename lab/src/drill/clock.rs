@@ -25,7 +25,6 @@ use super::{
     heal::Heal,
     majority::{endpoint_of, untouched},
     quorum::{ELECTION, led, name_of, whole},
-    scene,
     stage::Stage,
     timeline::{Micros, Timeline},
 };
@@ -116,7 +115,7 @@ async fn step(stage: &mut Stage, name: &str, hours: i64, time: &mut Time) -> Res
     let mut line = None;
     while line.is_none() && asked.elapsed() < SAID {
         // This is refused because the tenant exists; the refusal is a log line with the time of day.
-        let body = CreateTenantRequest { name: scene::TENANT.into(), quota: Some(api::proto::Quota::UNLIMITED) };
+        let body = CreateTenantRequest { name: stage.tenant.clone(), quota: Some(api::proto::Quota::UNLIMITED) };
         let request = stage.client.request(Some(api::client::new_request_id()), body, SAID);
         let _ = stage.client.stub(endpoint).create_tenant(request).await;
         let text = fs::read(&log).unwrap_or_default();

@@ -10,9 +10,10 @@ use tokio::time::sleep;
 
 use super::{
     ask, check,
+    forecast::{self, VmOutcome},
     heal::Heal,
     quorum::whole,
-    report::LossSeen,
+    report::{LossSeen, seconds},
     stage::Stage,
     timeline::{Micros, Run, StatusChange, Timeline},
 };
@@ -42,7 +43,10 @@ const SETTLES: Duration = Duration::from_millis(200);
 /// The host that the fault hits, and the machines on it.
 struct Scene {
     host: String,
+    /// Those that should run elsewhere when it is lost.
     machines: Vec<Vm>,
+    /// Those that wait for it.
+    others: Vec<Vm>,
 }
 
 pub async fn run(stage: &mut Stage, hurt: Hurt) -> Result<()> {
@@ -54,7 +58,10 @@ pub async fn run(stage: &mut Stage, hurt: Hurt) -> Result<()> {
         Hurt::Cable => format!("the network cable of {host} is pulled"),
         Hurt::Agent => format!("the agent of {host} is stopped (SIGSTOP)"),
     };
-    let (_, real) = stage.begin_fault(&host, &format!("{what}; it runs {}", ids.join(", ")));
+    if hurt != Hurt::Agent {
+        forecast::tell(stage, &host).await?;
+    }
+    let (began, real) = stage.begin_fault(&host, &format!("{what}; it runs {}", ids.join(", ")));
     if real {
         let proof = hurt_it(stage, hurt, &host).await?;
         let at = proof.at;
@@ -75,7 +82,8 @@ pub async fn run(stage: &mut Stage, hurt: Hurt) -> Result<()> {
     let healing = stage.record.now();
     stage.heal().await;
     if real {
-        back(stage, &scene, healing, hurt).await;
+        back(stage, &scene, (began, healing), hurt).await;
+        outcomes(stage, &scene, began, hurt).await?;
     }
     whole(stage).await;
     Ok(())
@@ -83,13 +91,14 @@ pub async fn run(stage: &mut Stage, hurt: Hurt) -> Result<()> {
 
 /// Returns the host with the most machines that would be re-created elsewhere when it is lost.
 async fn busiest(stage: &Stage) -> Result<Scene> {
-    let moves = |vm: &Vm| vm.status() == VmStatus::Running && check::would_move(vm);
-    let machines: Vec<Vm> = ask::vms(&stage.client).await?.into_iter().filter(moves).collect();
-    let on = |host: &str| machines.iter().filter(|vm| vm.node == host).count();
-    let host =
-        machines.iter().max_by_key(|vm| (on(&vm.node), std::cmp::Reverse(&vm.node))).context("no machine runs")?;
+    let mut all = ask::vms(&stage.client).await?;
+    all.retain(|vm| vm.status() == VmStatus::Running);
+    let movable = || all.iter().filter(|vm| check::would_move(vm));
+    let on = |host: &str| movable().filter(|vm| vm.node == host).count();
+    let host = movable().max_by_key(|vm| (on(&vm.node), std::cmp::Reverse(&vm.node))).context("no machine runs")?;
     let host = host.node.clone();
-    Ok(Scene { machines: machines.into_iter().filter(|vm| vm.node == host).collect(), host })
+    let (machines, others) = all.into_iter().filter(|vm| vm.node == host).partition(check::is_meant_to_move);
+    Ok(Scene { host, machines, others })
 }
 
 /// Measurements at the beginning of the fault, compared at its end.
@@ -168,7 +177,7 @@ async fn spoken_for(stage: &mut Stage, scene: &Scene, at: Micros) {
     // After this time every lease that the agent held has ended, and without its guard the host would be lost.
     sleep(LOST_TARGET).await;
     let seen = stage.record.see();
-    let stopped = scene.machines.iter().filter(|vm| seen.stopped_on(&vm.id, host, at).is_some());
+    let stopped = scene.machines.iter().chain(&scene.others).filter(|vm| seen.stopped_on(&vm.id, host, at).is_some());
     let mut broken: Vec<String> = stopped.map(|vm| format!("{} did not run on on {host}", vm.id)).collect();
     broken.extend(
         seen.node_became(host, "lost", at).map(|_| format!("{host} was declared lost although its guard beats")),
@@ -187,9 +196,11 @@ async fn elsewhere(stage: &mut Stage, scene: &Scene, at: Micros) {
     for vm in &scene.machines {
         let id = vm.id.as_str();
         let what = format!("{id} runs on another host");
-        if let Some(ran) = stage.expect(&what, ELSEWHERE, |seen| seen.ran_elsewhere(id, host, at)).await {
-            stage.measure("its process runs elsewhere", ran - at, id, Some(STARTED_TARGET));
-        }
+        // The limit counts from the fault, for all machines together.
+        let limit =
+            stage.max_outage.unwrap_or(ELSEWHERE).saturating_sub(Duration::from_micros(stage.record.now() - at));
+        let Some(ran) = stage.expect(&what, limit, |seen| seen.ran_elsewhere(id, host, at)).await else { continue };
+        stage.measure("its process runs elsewhere", ran - at, id, Some(STARTED_TARGET));
         let said = |seen: &Timeline| {
             let runs = |s: &&StatusChange| s.vm == id && s.status == "running" && s.node != host;
             seen.statuses.iter().filter(runs).map(|s| s.at_micros).find(|when| *when >= at)
@@ -217,7 +228,7 @@ fn stopped_there(stage: &mut Stage, scene: &Scene, at: Micros) {
 }
 
 /// Checks that the host is up, and has nothing left of the machines that were re-created elsewhere.
-async fn back(stage: &mut Stage, scene: &Scene, healing: Micros, hurt: Hurt) {
+async fn back(stage: &mut Stage, scene: &Scene, (fault, healing): (Micros, Micros), hurt: Hurt) {
     let host = scene.host.as_str();
     let what = format!("{host} is up again");
     if let Some(up) = stage.expect(&what, BACK, |seen| seen.node_became(host, "up", healing)).await {
@@ -226,12 +237,42 @@ async fn back(stage: &mut Stage, scene: &Scene, healing: Micros, hurt: Hurt) {
     if hurt == Hurt::Agent {
         return;
     }
-    let ids: Vec<&str> = scene.machines.iter().map(|vm| vm.id.as_str()).collect();
+    let has_left = |id: &&str| stage.record.see().ran_elsewhere(id, host, fault).is_some();
+    let ids: Vec<&str> = scene.machines.iter().map(|vm| vm.id.as_str()).filter(has_left).collect();
     let none_left = |seen: &Timeline| {
         let last = |id: &str| seen.homes.iter().rev().find(|home| home.vm == id && home.host == host);
         ids.iter().all(|id| last(id).is_none_or(|home| home.run == Run::Off)).then_some(())
     };
     stage.expect(&format!("{host} has nothing left of what was given away"), BACK, none_left).await;
+}
+
+/// Waits for the machines that have stayed, and records what has become of each machine.
+async fn outcomes(stage: &mut Stage, scene: &Scene, fault: Micros, hurt: Hurt) -> Result<()> {
+    for vm in scene.machines.iter().chain(&scene.others) {
+        let (id, tenant) = (vm.id.as_str(), vm.tenant.as_str());
+        let is_settled = async |client: &api::client::Client| {
+            Ok(matches!(ask::vm(client, tenant, id).await?.status(), VmStatus::Running | VmStatus::Stopped))
+        };
+        stage.reach(&format!("{id} has settled"), BACK, is_settled).await;
+        let now = ask::vm(&stage.client, tenant, id).await?;
+        let outage_micros = match (now.status(), hurt) {
+            (VmStatus::Running, Hurt::Power) => {
+                let started =
+                    stage.expect(&format!("{id} was switched on"), BACK, |seen| seen.started(id, fault)).await;
+                started.map(|at| at - fault)
+            }
+            (VmStatus::Running, _) => Some(stage.record.see().started(id, fault).map_or(0, |at| at - fault)),
+            _ => None,
+        };
+        if let Some((outage, limit)) = outage_micros.zip(stage.max_outage)
+            && Duration::from_micros(outage) > limit
+        {
+            let [outage, limit] = [outage, limit.as_micros() as Micros].map(seconds);
+            stage.findings.unrecovered.push(format!("{id} was down for {outage}, which is over the limit of {limit}"));
+        }
+        stage.vms.push(VmOutcome { vm: now.id, name: format!("{tenant}/{}", now.name), node: now.node, outage_micros });
+    }
+    Ok(())
 }
 
 /// Checks after the drill that each machine runs where it should, and nowhere else.

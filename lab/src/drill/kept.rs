@@ -25,12 +25,12 @@ pub fn keep(folder: &Path, kind: Kind, at_millis: u64, result: &str, page: &str)
     write(folder, kind, at_millis, &[("html", page), ("json", result)])
 }
 
-/// Stores why an unattended run did not start, because nothing else would report it.
+/// Stores why an unattended run has no result, because nothing else would report it.
 ///
 /// # Errors
 /// When the disk refuses.
-pub fn keep_refusal(folder: &Path, kind: Kind, at_millis: u64, why: &str) -> Result<()> {
-    let result = serde_json::json!({ "verdict": "did not run", "why": why }).to_string();
+pub fn keep_reason(folder: &Path, kind: Kind, at_millis: u64, verdict: &str, why: &str) -> Result<()> {
+    let result = serde_json::json!({ "verdict": verdict, "why": why }).to_string();
     write(folder, kind, at_millis, &[("json", &result)])
 }
 
@@ -69,8 +69,9 @@ fn results(folder: &Path, kind: Kind) -> Result<Vec<PathBuf>> {
     let prefix = format!("{}-", kind.name());
     let ours = |path: &PathBuf| {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        name.ends_with(".json")
-            && name.strip_prefix(&prefix).is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
+        // Older results are deleted, so a file that a person has named otherwise must not count.
+        let time = name.strip_prefix(&prefix).and_then(|rest| rest.strip_suffix(".json"));
+        time.is_some_and(|it| it.replace(|c: char| c.is_ascii_digit(), "0") == "0000-00-00T000000")
     };
     let entries = fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))?;
     let mut found: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).filter(ours).collect();
@@ -86,16 +87,21 @@ mod tests {
     fn the_newest_hundred_of_each_drill_stay() {
         let folder = tempfile::tempdir().unwrap();
         keep(folder.path(), Kind::LeaderKill, 1_000, r#"{"verdict":"failed"}"#, "page").unwrap();
+        fs::write(folder.path().join("backup-restore-0-audit.json"), "mine").unwrap();
         for day in 1..=MOST as u64 + 3 {
             keep(folder.path(), Kind::BackupRestore, day * 86_400_000, r#"{"verdict":"passed"}"#, "page").unwrap();
         }
         let all = results(folder.path(), Kind::BackupRestore).unwrap();
         assert_eq!(all.len(), MOST);
         assert!(all[0].ends_with("backup-restore-1970-01-05T000000.json"), "{:?}", all[0]);
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2 * MOST + 2, "each with its page");
+        assert_eq!(
+            fs::read_dir(folder.path()).unwrap().count(),
+            2 * MOST + 3,
+            "each with its page, and the other file"
+        );
         assert_eq!(newest(folder.path(), Kind::LeaderKill).unwrap(), ("1970-01-01T000001".into(), "failed".into()));
         assert_eq!(newest(folder.path(), Kind::DiskFull), None);
-        keep_refusal(folder.path(), Kind::LeaderKill, 2_000, "the token is void").unwrap();
+        keep_reason(folder.path(), Kind::LeaderKill, 2_000, "did not run", "the token is void").unwrap();
         let newest = newest(folder.path(), Kind::LeaderKill).unwrap();
         assert_eq!(newest, ("1970-01-01T000002".into(), "did not run".into()), "also one that was refused");
     }

@@ -131,3 +131,30 @@ impl Kind {
         matches!(self, Self::NodePartition | Self::AgentHang)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The match has no default, so a new drill does not compile before it names its test.
+    #[test]
+    fn each_drill_is_tested_on_a_cloud_that_lacks_what_it_proves() {
+        for kind in Kind::value_variants() {
+            let file = match kind {
+                Kind::AgentHang | Kind::ControllerPartition => "src/accept/servers/drills.sh",
+                Kind::LeaderKill
+                | Kind::LeaderTransfer
+                | Kind::ControllerWipe
+                | Kind::NodePower
+                | Kind::NodePartition
+                | Kind::DiskFull
+                | Kind::ClockStep
+                | Kind::BackupRestore
+                | Kind::LostMajority => "tests/drill/lacking.rs",
+            };
+            let tests = std::fs::read(format!("{}/../tests/{file}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+            let name = format!("{}_fails_", kind.name().replace('-', "_"));
+            assert!(String::from_utf8_lossy(&tests).contains(&name), "{file} has no test {name}…");
+        }
+    }
+}

@@ -1,12 +1,12 @@
 //! The background client of a drill: writes and reads as a user would, and records the outcome of each attempt.
 //!
-//! Two workers write one parameter each, and two read it linearizably. Each sends one request every 20 ms, or as fast as answers
-//! come. Like every client of this program, a request tries one controller after another; after two seconds it counts as
+//! Two workers write one parameter each, and two read it linearizably. Each sends one request every 20 ms, and on a live
+//! cloud every 100 ms. Like every client of this program, a request tries one controller after another; after two seconds it counts as
 //! unanswered. Every read is checked: it must show at least the newest version that was acknowledged before it began.
 
 use std::{
     sync::{
-        Arc, LazyLock,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -27,25 +27,24 @@ use super::{
 
 const PAIRS: usize = 2;
 const EVERY: Duration = Duration::from_millis(20);
+const EVERY_LIVE: Duration = Duration::from_millis(100);
 /// Time limit of a request: longer than any failover on a healthy machine, and as long as a person waits.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Returns the keys of the parameters that the client writes. The code that prepared the tenant removes them.
+/// Returns the keys of the parameters that the client writes, in the drill's own tenant.
 pub fn keys() -> impl Iterator<Item = String> {
-    // Each process has its own, so that it touches neither the tenant's parameters nor those of another drill.
-    static RUN: LazyLock<u32> = LazyLock::new(|| api::client::new_request_id().0 as u32);
-    (0..PAIRS).map(|pair| format!("drill-client-{:08x}-{pair}", *RUN))
+    (0..PAIRS).map(|pair| format!("drill-client-{pair}"))
 }
 
 /// Starts the workers, which run until the record ends.
-pub fn start(client: &Client, tenant: &str, record: &Arc<Record>) -> JoinSet<()> {
+pub fn start(client: &Client, tenant: &str, is_live: bool, record: &Arc<Record>) -> JoinSet<()> {
     let mut workers = JoinSet::new();
     for key in keys() {
         let newest = Arc::new(AtomicU64::new(0));
         for write in [true, false] {
             let client = client.clone().with_deadline(PATIENCE);
             let worker = Worker { client, tenant: tenant.into(), key: key.clone(), newest: newest.clone(), write };
-            workers.spawn(worker.work(record.clone()));
+            workers.spawn(worker.work(if is_live { EVERY_LIVE } else { EVERY }, record.clone()));
         }
     }
     workers
@@ -61,8 +60,8 @@ struct Worker {
 }
 
 impl Worker {
-    async fn work(self, record: Arc<Record>) {
-        let mut ticks = tokio::time::interval(EVERY);
+    async fn work(self, every: Duration, record: Arc<Record>) {
+        let mut ticks = tokio::time::interval(every);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while !record.is_over() {
             ticks.tick().await;

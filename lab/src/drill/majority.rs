@@ -24,7 +24,6 @@ use super::{
     ask::{self, ask},
     heal::Heal,
     quorum::{ELECTION, gone, led, name_of, process_of, whole},
-    scene,
     stage::Stage,
     timeline::{Micros, PhaseKind, Run, Timeline},
 };
@@ -153,7 +152,7 @@ async fn no_majority(stage: &mut Stage, parts: &Parts) -> Result<()> {
     while asked.elapsed() < REFUSED {
         let key = super::load::keys().next().context("the background client writes")?;
         let body =
-            SetParameterRequest { tenant: scene::TENANT.into(), key, value: "drill".into(), expected_version: None };
+            SetParameterRequest { tenant: stage.tenant.clone(), key, value: "drill".into(), expected_version: None };
         let request = stage.client.request(Some(new_request_id()), body, REFUSED);
         match stage.client.stub(endpoint).set_parameter(request).await.map_err(ApiError::from) {
             Ok(_) => {

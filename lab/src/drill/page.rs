@@ -8,6 +8,8 @@ use std::fmt::Write as _;
 use cli::moment::moment_text;
 
 use super::{
+    forecast,
+    kind::Kind,
     report::{Distribution, Findings, Report, Verdict, overall, seconds},
     text::lost,
     timeline::{Latency, PhaseKind},
@@ -22,12 +24,7 @@ const STYLE: &str = include_str!("page/style.css");
 pub fn render(runs: &[Report], distributions: &[Distribution]) -> String {
     let name = runs.first().map(|run| run.drill.name()).unwrap_or_default();
     let verdict = overall(runs);
-    let mut page = format!(
-        "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
-         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\
-         <title>Drill {name}: {verdict}</title><style>{STYLE}</style></head><body>\n\
-         <h1>Drill {name} <span class=\"verdict {verdict}\">{verdict}</span></h1>\n"
-    );
+    let mut page = head(&name, &verdict.to_string(), verdict);
     if let Some(run) = runs.first() {
         page += &surroundings(run, runs.len());
     }
@@ -51,6 +48,21 @@ pub fn render(runs: &[Report], distributions: &[Distribution]) -> String {
     }
     page += "</body></html>\n";
     page
+}
+
+/// Renders the page of a drill that was refused, or has not ended.
+pub fn without_result(kind: Kind, verdict: &str, why: &str) -> String {
+    let head = head(&kind.name(), verdict, Verdict::Unknown);
+    format!("{head}<p class=\"summary\">{}.</p>\n</body></html>\n", escape(&capital(why)))
+}
+
+fn head(name: &str, verdict: &str, class: Verdict) -> String {
+    format!(
+        "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
+         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\
+         <title>Drill {name}: {verdict}</title><style>{STYLE}</style></head><body>\n\
+         <h1>Drill {name} <span class=\"verdict {class}\">{verdict}</span></h1>\n"
+    )
 }
 
 /// Returns the longest of the measures that have a target. Runs are ranked by it.
@@ -91,6 +103,7 @@ fn section(run: &Report) -> String {
     let zero = run.timeline.phase(PhaseKind::Fault).map_or(0, |(from, _)| from);
     let mut text = summary(run);
     text += &figures(run);
+    text += &machines(run);
     text += &chart::draw(&run.timeline, zero);
     text += &findings(&run.findings);
     text += &story(run, zero);
@@ -129,6 +142,19 @@ fn figures(run: &Report) -> String {
         );
     }
     text + "</div>\n"
+}
+
+fn machines(run: &Report) -> String {
+    let row = |cells: Vec<String>| {
+        let cells: String = cells.iter().map(|cell| format!("<td>{}</td>", escape(cell))).collect();
+        format!("<tr>{cells}</tr>")
+    };
+    let rows: String = forecast::rows(run).into_iter().map(row).collect();
+    if rows.is_empty() {
+        return rows;
+    }
+    let header = forecast::HEADER.map(|it| format!("<th>{}</th>", it.trim_start_matches('>').to_lowercase())).concat();
+    format!("<h2>Forecast and outcome</h2><table><tr>{header}</tr>{rows}</table>\n")
 }
 
 fn findings(findings: &Findings) -> String {

@@ -5,9 +5,11 @@
 
 use std::{collections::BTreeSet, fmt};
 
+use api::proto::{NodeRun, RecoveryPlan};
 use serde::Serialize;
 
 use super::{
+    forecast::{VmOutcome, unforeseen_losses},
     kind::Kind,
     timeline::{Latency, Micros, Overlap, PhaseKind, Timeline},
 };
@@ -100,6 +102,11 @@ pub struct Report {
     pub findings: Findings,
     pub measures: Vec<Measure>,
     pub losses: Vec<LossSeen>,
+    /// What the cloud expected of the loss of the host, just before the fault.
+    pub forecast: Option<RecoveryPlan>,
+    pub vms: Vec<VmOutcome>,
+    /// The run in which an installed cloud has staged the fault.
+    pub node_run: Option<NodeRun>,
     pub client: ClientSeen,
     pub overlaps: Vec<Overlap>,
     /// True if the hosts' own processes were observed, to see where the machines really ran.
@@ -118,6 +125,9 @@ pub struct Observed {
     pub findings: Findings,
     pub measures: Vec<Measure>,
     pub losses: Vec<LossSeen>,
+    pub forecast: Option<RecoveryPlan>,
+    pub vms: Vec<VmOutcome>,
+    pub node_run: Option<NodeRun>,
     pub truth: bool,
     /// Machines that must never run twice.
     pub exclusive: BTreeSet<String>,
@@ -126,6 +136,8 @@ pub struct Observed {
 
 /// Minimum polls per second. Anything that a guest does in less than a tenth of a second may go unseen.
 const LOOKS_PER_SECOND: u64 = 20;
+/// A cloud that takes no write for this long has not outlasted the fault. Clients give a request up after this time.
+const MAX_WRITE_GAP_MICROS: Micros = 30_000_000;
 
 impl Report {
     pub fn of(seen: Observed) -> Self {
@@ -140,6 +152,10 @@ impl Report {
                 seconds(overlap.to_micros - overlap.from_micros)
             ));
         }
+        findings.broken.extend(seen.forecast.iter().flat_map(|plan| unforeseen_losses(plan, &seen.losses)));
+        if seen.drill != Kind::LostMajority && client.write_gap_micros > MAX_WRITE_GAP_MICROS {
+            findings.unrecovered.push(format!("the cloud took no write for {}", seconds(client.write_gap_micros)));
+        }
         findings.doubts.extend(doubts(&findings, &timeline, &client, seen.truth));
         let mut report = Self {
             drill: seen.drill,
@@ -151,11 +167,18 @@ impl Report {
             findings,
             measures: seen.measures,
             losses: seen.losses,
+            forecast: seen.forecast,
+            vms: seen.vms,
+            node_run: seen.node_run,
             client,
             overlaps,
             truth: seen.truth,
             timeline,
         };
+        for vm in &report.vms {
+            let outage = |micros| Measure { name: "outage", micros, of: vm.vm.clone(), target_micros: None };
+            report.measures.extend(vm.outage_micros.filter(|it| *it > 0).map(outage));
+        }
         if report.timeline.phase(PhaseKind::Fault).is_some() {
             let (of, micros) = ("the background client".into(), report.client.write_gap_micros);
             report.measures.push(Measure { name: "longest time without a write", micros, of, target_micros: None });
@@ -284,6 +307,14 @@ pub mod tests {
             findings: Findings { evidence: vec!["its first process is gone".into()], ..Findings::default() },
             measures: vec![],
             losses: vec![LossSeen { vm: "vm-1".into(), window_millis: Some(90_000) }],
+            forecast: None,
+            vms: vec![VmOutcome {
+                vm: "vm-1".into(),
+                name: "acme/web".into(),
+                node: "h2".into(),
+                outage_micros: Some(1_000_000),
+            }],
+            node_run: None,
             truth: true,
             exclusive: BTreeSet::from(["vm-1".to_owned()]),
             timeline,
@@ -330,6 +361,24 @@ pub mod tests {
         let mut seen = observed();
         seen.findings.unrecovered.push("h1 did not come back".into());
         assert_eq!(Report::of(seen).verdict, Verdict::Failed);
+    }
+
+    #[test]
+    fn a_loss_that_the_forecast_did_not_tell_fails_it() {
+        for (data_loss, verdict) in [("none", Verdict::Failed), ("since-backup", Verdict::Passed)] {
+            let vm = api::proto::VmForecast { id: "vm-1".into(), data_loss: data_loss.into(), ..Default::default() };
+            let forecast = Some(RecoveryPlan { vms: vec![vm], ..Default::default() });
+            assert_eq!(Report::of(Observed { forecast, ..observed() }).verdict, verdict);
+        }
+    }
+
+    #[test]
+    fn a_long_time_without_a_write_fails_it_unless_the_drill_takes_the_majority() {
+        for (drill, verdict) in [(Kind::LeaderKill, Verdict::Failed), (Kind::LostMajority, Verdict::Passed)] {
+            let mut seen = Observed { drill, truth: false, ..observed() };
+            seen.timeline.ended += MAX_WRITE_GAP_MICROS;
+            assert_eq!(Report::of(seen).verdict, verdict);
+        }
     }
 
     #[test]

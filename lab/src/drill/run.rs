@@ -5,11 +5,12 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use anyhow::Result;
 use api::{
-    client::Client,
+    RequestId,
+    client::{Client, new_request_id},
     error::ApiError,
     proto::{QuorumCheckRequest, Vm},
 };
-use cli::{arguments::Global, commands::asked_to_end, config::Config, moment::now_millis};
+use cli::{arguments::Global, config::Config, interrupts::Interrupts, moment::now_millis};
 use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
@@ -19,14 +20,15 @@ use super::{
     RunArgs,
     ask::{self, ask},
     backup, check, clock,
-    heal::Heal,
     host::{self, Hurt},
     kind::Kind,
-    load, majority, quorum,
+    live, load, majority, quorum,
     record::Record,
-    report::{Findings, Observed, Report, Surroundings},
+    repairs::{self, Repairs},
+    report::{self, Findings, Observed, Report, Surroundings, Verdict},
     scene,
-    stage::Stage,
+    stage::{Stage, note},
+    tenant::{self, OwnTenant},
     timeline::{Outcome, PhaseKind, Timeline},
     truth, watch,
 };
@@ -48,8 +50,15 @@ const SETTLE: Duration = Duration::from_secs(120);
 /// # Errors
 /// When it may not run: then nothing was done to the cloud that is not removed again.
 pub async fn all(args: &RunArgs, global: &Global) -> Result<(Vec<Report>, Vec<String>)> {
-    let cloud = if args.how.live { None } else { Some(Cloud::load(&args.how.placement.dir).map_err(no_cloud)?) };
+    let load = || (!args.how.live).then(|| Cloud::load(&args.how.placement.dir).map_err(no_cloud)).transpose();
+    let cloud = load()?;
     check::kind(args.kind, cloud.as_ref())?;
+    let _alone = match &cloud {
+        Some(cloud) => Some(repairs::take_over(&cloud.dir).await?),
+        None => None,
+    };
+    // The repairs may have replaced controllers.
+    let cloud = load()?;
     let client = match &cloud {
         Some(cloud) => cloud.client()?,
         None => {
@@ -58,73 +67,202 @@ pub async fn all(args: &RunArgs, global: &Global) -> Result<(Vec<Report>, Vec<St
         }
     }
     .with_deadline(global.timeout);
-    check::health(args.kind, &client).await?;
-    let tenant = if args.how.live { Config::load(global)?.tenant } else { scene::TENANT.to_owned() };
-    let only = if args.how.live { check::allowed(args.kind, &client, &tenant).await? } else { Vec::new() };
-    if args.how.image.is_none() {
+    let is_live_fault = args.how.is_live_fault(args.kind);
+    if is_live_fault {
+        // This refuses a node that is unknown, or allows no drills.
+        live::dry_run(&client, args).await?;
+    }
+    check::health(args.kind, is_live_fault, &client).await?;
+    let only = match args.how.live && !is_live_fault {
+        true => check::allowed(args.kind, &client, &Config::load(global)?.tenant).await?,
+        false => Vec::new(),
+    };
+    tenant::remove_abandoned(&client).await?;
+    if args.how.image.is_none() && !is_live_fault {
         check::machines(args.kind, &client).await?;
     }
 
-    let mut undo = Vec::new();
-    let play = async {
-        prepare(args, &cloud, &client, &tenant, &mut undo).await?;
-        let mut reports = Vec::new();
-        for number in 1..=args.how.times {
-            if args.how.times > 1 {
-                eprintln!("── run {number} of {}", args.how.times);
-            }
-            let (report, stopped) = one(args, &client, &tenant, &only).await?;
-            reports.push(report);
-            if stopped {
-                break;
-            }
-            if number < args.how.times {
-                tokio::select! {
-                    settled = settled(args.kind, &client) => settled?,
-                    () = asked_to_end()? => break,
-                }
-            }
-        }
-        Ok::<_, anyhow::Error>(reports)
+    let (interrupts, mut tenant) = (Interrupts::catch()?, OwnTenant::new());
+    let mut series =
+        Series { args, client: &client, tenant: tenant.name.clone(), only, request: global.request_id, interrupts };
+    let reports = async {
+        tenant.create(&client).await?;
+        series.make_machines(cloud.map_or(0, |it| it.hosts.len())).await?;
+        series.play().await
     };
-    let reports = play.await;
-    let left = scene::remove(&client, undo).await;
-    Ok((reports?, left))
+    let reports = reports.await;
+    let left = tenant.remove(&client).await;
+    if let (Err(_), Some(left)) = (&reports, &left) {
+        note(&format!("left behind: {left}"));
+    }
+    Ok((reports?, left.into_iter().collect()))
 }
 
 fn no_cloud(error: anyhow::Error) -> ApiError {
     check::refused(format!("{error:#}: `trefoil up` makes one; --live drills another"))
 }
 
-async fn prepare(
-    args: &RunArgs,
-    cloud: &Option<Cloud>,
-    client: &Client,
-    tenant: &str,
-    undo: &mut Vec<Heal>,
-) -> Result<()> {
-    let Some(cloud) = cloud else {
-        undo.extend(load::keys().map(|key| Heal::DeleteParameter { tenant: tenant.to_owned(), key }));
-        return Ok(());
-    };
-    scene::tenant(client, undo).await?;
-    let Some(image) = &args.how.image else { return Ok(()) };
-    let machines = args.how.machines.map_or(cloud.hosts.len(), usize::from);
-    eprintln!("making {machines} machines of the drill's own, each backed up");
-    let own = scene::Own { image, machines, recovery: args.how.recovery.name() };
-    tokio::select! {
-        made = scene::machines(client, &own, undo) => made,
-        () = asked_to_end()? => anyhow::bail!("stopped before the drill began"),
+/// What the runs of one command share.
+struct Series<'a> {
+    args: &'a RunArgs,
+    client: &'a Client,
+    tenant: String,
+    /// The machines that a live drill may use.
+    only: Vec<Vm>,
+    request: Option<RequestId>,
+    interrupts: Interrupts,
+}
+
+impl Series<'_> {
+    async fn make_machines(&mut self, hosts: usize) -> Result<()> {
+        let how = &self.args.how;
+        let Some(image) = &how.image else { return Ok(()) };
+        let machines = how.machines.map_or(hosts, usize::from);
+        note(&format!("making {machines} machines of the drill's own, each backed up"));
+        let own = scene::Own { image, machines, recovery: how.recovery.name() };
+        tokio::select! {
+            made = scene::machines(self.client, &self.tenant, &own) => made,
+            _ = self.interrupts.next() => anyhow::bail!("stopped before the drill began"),
+        }
+    }
+
+    async fn play(&mut self) -> Result<Vec<Report>> {
+        let (args, mut reports) = (self.args, Vec::<Report>::new());
+        for number in 1..=args.how.times {
+            if args.how.times > 1 {
+                note(&format!("── run {number} of {}", args.how.times));
+            }
+            match (self.settle_and_run(number).await, reports.last_mut()) {
+                (Ok((report, is_stopped)), _) => {
+                    // A live cloud that has failed one fault gets no second.
+                    let is_last = is_stopped || (args.how.live && report.verdict == Verdict::Failed);
+                    reports.push(report);
+                    if is_last {
+                        break;
+                    }
+                }
+                (Err(error), None) => return Err(error),
+                (Err(error), Some(last)) => {
+                    last.findings.doubts.push(format!("run {number} did not begin: {error:#}"));
+                    last.verdict = report::judge(&last.findings);
+                    break;
+                }
+            }
+        }
+        Ok(reports)
+    }
+
+    async fn settle_and_run(&mut self, number: u16) -> Result<(Report, bool)> {
+        if number > 1 {
+            tokio::select! {
+                settled = settled(self.args, self.client) => settled?,
+                _ = self.interrupts.next() => anyhow::bail!("stopped by a person"),
+            }
+        }
+        self.one().await
+    }
+
+    /// Runs the drill once; returns the report, and whether a person stopped it.
+    async fn one(&mut self) -> Result<(Report, bool)> {
+        let Self { args, client, .. } = *self;
+        let (began_at_millis, record) = (now_millis(), Arc::new(Record::begin()));
+        // Reload the cloud's record, because the previous run has started processes.
+        let cloud = if args.how.live { None } else { Some(Cloud::load(&args.how.placement.dir)?) };
+        let (surroundings, exclusive) = look_around(args, cloud.as_ref(), client).await?;
+        let scanner = cloud.as_ref().map(|cloud| truth::watch(cloud, record.clone())).transpose()?;
+        let mut observers = [watch::start(client, &record), load::start(client, &self.tenant, args.how.live, &record)];
+        let mut stage = Stage {
+            heals: Repairs::new(cloud.as_ref()),
+            cloud,
+            client: client.clone(),
+            record: record.clone(),
+            hold: args.how.hold,
+            rehearsal: args.rehearsal,
+            max_outage: args.how.max_outage,
+            tenant: self.tenant.clone(),
+            target: String::new(),
+            fault: String::new(),
+            findings: Findings::default(),
+            measures: Vec::new(),
+            losses: Vec::new(),
+            forecast: None,
+            vms: Vec::new(),
+            node_run: None,
+        };
+        let stopped = self.cause_fault(&mut stage).await?;
+        if stopped {
+            stage.findings.doubts.push("it was stopped before its end".into());
+        }
+        stage.heal().await;
+        let truth = scanner.is_some();
+        if !stopped {
+            after(&mut stage, truth).await;
+        }
+        record.end();
+        for observer in &mut observers {
+            // An observer that still waits for an answer has nothing more to report.
+            let _ = timeout(LAST_LOOK, ended(observer)).await;
+        }
+        if let Some(scanner) = scanner {
+            let _ = scanner.join();
+        }
+        let (timeline, broken) = record.close();
+        stage.findings.broken.extend(broken);
+        let Stage { target, fault, findings, measures, losses, forecast, vms, node_run, .. } = stage;
+        let seen = Observed {
+            drill: args.kind,
+            began_at_millis,
+            target,
+            fault,
+            surroundings,
+            findings,
+            measures,
+            losses,
+            forecast,
+            vms,
+            node_run,
+            truth,
+            exclusive,
+            timeline,
+        };
+        Ok((Report::of(seen), stopped))
+    }
+
+    /// Returns whether a person has stopped it. Fails only if an installed cloud refuses its fault.
+    async fn cause_fault(&mut self, stage: &mut Stage) -> Result<bool> {
+        let kind = self.args.kind;
+        if self.args.how.is_live_fault(kind) {
+            warm_up(stage, kind).await;
+            return live::run(stage, self.args, self.request.unwrap_or_else(new_request_id), &mut self.interrupts)
+                .await;
+        }
+        tokio::select! {
+            outcome = act(stage, kind, &self.only) => {
+                if let Err(error) = outcome {
+                    stage.say(&format!("the drill broke off: {error:#}"));
+                    stage.findings.unrecovered.push(format!("the drill broke off: {error:#}"));
+                }
+                Ok(false)
+            }
+            _ = self.interrupts.next() => {
+                stage.say("stopped by a person; healing");
+                Ok(true)
+            }
+        }
     }
 }
 
 /// Waits until the cloud is as healthy as the first run found it.
-async fn settled(kind: Kind, client: &Client) -> Result<()> {
-    let asked = tokio::time::Instant::now();
+async fn settled(args: &RunArgs, client: &Client) -> Result<()> {
+    let (asked, is_live_fault) = (tokio::time::Instant::now(), args.how.is_live_fault(args.kind));
     loop {
         let well = async {
-            check::health(kind, client).await?;
-            check::machines(kind, client).await
+            check::health(args.kind, is_live_fault, client).await?;
+            if !is_live_fault {
+                return check::machines(args.kind, client).await;
+            }
+            let obstacle = live::dry_run(client, args).await?.warnings.pop();
+            obstacle.filter(|_| !args.rehearsal).map_or(Ok(()), |why| Err(check::refused(why)))
         };
         match well.await {
             Ok(()) => return Ok(()),
@@ -134,79 +272,15 @@ async fn settled(kind: Kind, client: &Client) -> Result<()> {
     }
 }
 
-/// Runs the drill once; returns the report, and whether a person stopped it.
-async fn one(args: &RunArgs, client: &Client, tenant: &str, only: &[Vm]) -> Result<(Report, bool)> {
-    let (began_at_millis, record) = (now_millis(), Arc::new(Record::begin()));
-    // Reload the cloud's record, because the previous run has started processes.
-    let cloud = if args.how.live { None } else { Some(Cloud::load(&args.how.placement.dir)?) };
-    let (surroundings, exclusive) = look_around(args, cloud.as_ref(), client).await?;
-    let scanner = cloud.as_ref().map(|cloud| truth::watch(cloud, record.clone())).transpose()?;
-    let mut observers = vec![watch::start(client, &record), load::start(client, tenant, &record)];
-    let mut stage = Stage {
-        cloud,
-        client: client.clone(),
-        record: record.clone(),
-        hold: args.how.hold,
-        rehearsal: args.rehearsal,
-        heals: Vec::new(),
-        target: String::new(),
-        fault: String::new(),
-        findings: Findings::default(),
-        measures: Vec::new(),
-        losses: Vec::new(),
-    };
-    let interrupt = asked_to_end()?;
-    let stopped = tokio::select! {
-        outcome = act(&mut stage, args.kind, only) => {
-            if let Err(error) = outcome {
-                stage.say(&format!("the drill broke off: {error:#}"));
-                stage.findings.unrecovered.push(format!("the drill broke off: {error:#}"));
-            }
-            false
-        }
-        () = interrupt => true,
-    };
-    if stopped {
-        stage.say("stopped by a person; healing");
-        stage.findings.doubts.push("it was stopped before its end".into());
-    }
-    stage.heal().await;
-    let truth = scanner.is_some();
-    if !stopped {
-        after(&mut stage, truth).await;
-    }
-    record.end();
-    for observer in &mut observers {
-        // An observer that still waits for an answer has nothing more to report.
-        let _ = timeout(LAST_LOOK, ended(observer)).await;
-    }
-    if let Some(scanner) = scanner {
-        let _ = scanner.join();
-    }
-    let (timeline, broken) = record.close();
-    stage.findings.broken.extend(broken);
-    let Stage { target, fault, findings, measures, losses, .. } = stage;
-    let seen = Observed {
-        drill: args.kind,
-        began_at_millis,
-        target,
-        fault,
-        surroundings,
-        findings,
-        measures,
-        losses,
-        truth,
-        exclusive,
-        timeline,
-    };
-    Ok((Report::of(seen), stopped))
-}
-
-async fn act(stage: &mut Stage, kind: Kind, only: &[Vm]) -> Result<()> {
+async fn warm_up(stage: &mut Stage, kind: Kind) {
     let warm = |seen: &Timeline| seen.answers.iter().any(|a| !a.write && a.outcome == Outcome::Done).then_some(());
     stage.expect(&format!("{}: all is well, the background client works", kind.name()), WARM, warm).await;
     stage.record.ready();
     sleep(BEFORE).await;
+}
+
+async fn act(stage: &mut Stage, kind: Kind, only: &[Vm]) -> Result<()> {
+    warm_up(stage, kind).await;
     match kind {
         Kind::LeaderKill => quorum::leader_kill(stage).await,
         Kind::LeaderTransfer => quorum::leader_transfer(stage).await,

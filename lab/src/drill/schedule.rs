@@ -19,12 +19,13 @@ use cli::{
 };
 use serde::Serialize;
 
-use super::{How, check, kept, kind::Kind};
+use super::{check, kept, kind::Kind, options::How};
 
 pub const EXAMPLES: &str = "\
 Examples:
   trefoil drill schedule backup-restore --calendar weekly --live --tenant acme --config /etc/trefoil/drill.toml
   trefoil drill schedule leader-kill --calendar daily --dir /var/lib/trefoil-lab --print
+  trefoil drill schedule node-power --calendar 'Sun 03:00' --live --node rack2 --config /etc/trefoil/drill.toml
   trefoil drill schedule --list
   trefoil drill schedule backup-restore --remove";
 
@@ -48,13 +49,15 @@ pub struct ScheduleArgs {
     #[arg(long, conflicts_with_all = ["list", "remove"])]
     print: bool,
     /// List the schedules, and how the newest run of each ended
-    #[arg(long, conflicts_with_all = ["kind", "calendar", "remove"])]
+    #[arg(long, conflicts_with_all = ["kind", "calendar", "remove"], conflicts_with_all = OF_A_RUN)]
     list: bool,
     /// Stop the timer and remove both units; results are kept
-    #[arg(long, conflicts_with = "calendar")]
+    #[arg(long, conflicts_with = "calendar", conflicts_with_all = OF_A_RUN)]
     remove: bool,
 }
 
+/// The options that only a new schedule takes.
+const OF_A_RUN: [&str; 5] = ["live", "times", "image", "hold", "max_outage"];
 const SYSTEM_UNITS: &str = "/etc/systemd/system";
 /// Path that exists only if systemd manages this machine.
 const SYSTEMD_RUNS: &str = "/run/systemd/system";
@@ -99,9 +102,19 @@ pub async fn schedule(args: ScheduleArgs, global: &Global, format: Format) -> Re
     }
     let calendar = args.calendar.clone().context("clap asks for it")?;
     valid(&calendar)?;
-    if args.how.live {
-        check::kind(kind, None)?;
+    args.how.must_suit(kind, global)?;
+    let access = [
+        ("--endpoint", !global.endpoints.is_empty()),
+        ("--ca", global.ca.is_some()),
+        ("--token", global.token.is_some()),
+    ];
+    if let Some((option, _)) = access.into_iter().find(|(_, is_given)| *is_given) {
+        return Err(ApiError::invalid(format!(
+            "a schedule takes its access from the file of --config, not from {option}"
+        ))
+        .into());
     }
+    check::place(kind, args.how.live)?;
     let command = command(kind, &args, global)?;
     let (service, timer) = paths(&args.units, kind);
     let units = [(&service, service_unit(kind, &command)), (&timer, timer_unit(kind, &calendar))];
@@ -112,6 +125,8 @@ pub async fn schedule(args: ScheduleArgs, global: &Global, format: Format) -> Re
             || units.iter().map(|(path, text)| format!("# {}\n{text}", path.display())).collect::<Vec<_>>().join("\n");
         return Ok(output::print(format, &schedule, text)?);
     }
+    // A running timer counts from its last run, so another calendar could be due at once. This fails if it is not loaded.
+    let _ = systemd(&args.units, &["stop", &name(kind, "timer")]);
     for (path, text) in &units {
         fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
     }
@@ -196,13 +211,16 @@ fn command(kind: Kind, args: &ScheduleArgs, global: &Global) -> Result<String> {
         }
         words.extend(["--live".into(), "--config".into(), absolute(&path)?]);
         let tenant = Config::load(global)?.tenant;
-        if !tenant.is_empty() {
+        if !tenant.is_empty() && !how.is_live_fault(kind) {
             words.extend(["--tenant".into(), tenant]);
         }
     } else {
         words.extend(["--dir".into(), absolute(&how.placement.dir)?]);
     }
     words.extend(["--times".into(), how.times.to_string(), "--hold".into(), format!("{}ms", how.hold.as_millis())]);
+    words.extend(how.node.iter().flat_map(|node| ["--node".into(), node.clone()]));
+    words.extend(how.accept_data_loss.then(|| "--accept-data-loss".into()));
+    words.extend(how.max_outage.iter().flat_map(|it| ["--max-outage".into(), format!("{}ms", it.as_millis())]));
     if let Some(image) = &how.image {
         words.extend(["--image".into(), absolute(image)?, "--recovery".into(), how.recovery.name().into()]);
     }

@@ -1,14 +1,19 @@
 //! The shared state of every drill: the cloud, the record and the pending repairs; also waits for observations.
 
-use std::{sync::Arc, time::Duration};
+use std::{io::Write, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
-use api::{client::Client, error::ApiError};
+use api::{
+    client::Client,
+    error::ApiError,
+    proto::{NodeRun, RecoveryPlan},
+};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    heal::Heal,
+    forecast::VmOutcome,
     record::Record,
+    repairs::Repairs,
     report::{Findings, LossSeen, Measure},
     timeline::{Micros, PhaseKind, Timeline},
 };
@@ -26,20 +31,31 @@ pub struct Stage {
     pub hold: Duration,
     /// True if everything but the fault is done.
     pub rehearsal: bool,
-    /// Pending repairs, in the order of their faults.
-    pub heals: Vec<Heal>,
+    pub max_outage: Option<Duration>,
+    /// The name of the drill's own tenant.
+    pub tenant: String,
+    pub heals: Repairs,
     pub target: String,
     pub fault: String,
     pub findings: Findings,
     pub measures: Vec<Measure>,
     pub losses: Vec<LossSeen>,
+    pub forecast: Option<RecoveryPlan>,
+    pub vms: Vec<VmOutcome>,
+    /// The run in which an installed cloud has staged the fault.
+    pub node_run: Option<NodeRun>,
+}
+
+/// Prints a line on the error stream. A closed terminal or pipe must not end a drill before its repairs.
+pub fn note(line: &str) {
+    let _ = writeln!(std::io::stderr(), "{}", cli::output::printable(line));
 }
 
 impl Stage {
     /// Prints a message, and records it for the report.
     pub fn say(&self, what: &str) {
         self.record.mark(what);
-        eprintln!("{:7.1} s  {what}", self.record.now() as f64 / 1e6);
+        note(&format!("{:7.1} s  {what}", self.record.now() as f64 / 1e6));
     }
 
     /// Returns the local cloud that the drill runs on.
@@ -107,16 +123,17 @@ impl Stage {
 
     /// Undoes all faults, the last one first. A repair that fails is reported, and the others still run.
     pub async fn heal(&mut self) {
-        if !self.heals.is_empty() {
+        if self.heals.last().is_some() {
             self.record.enter(PhaseKind::Healing);
         }
-        while let Some(heal) = self.heals.pop() {
+        while let Some(heal) = self.heals.last() {
             self.say(&heal.to_string());
             if let Err(error) = heal.apply(self.cloud.as_mut(), &self.client).await {
                 let sentence = format!("{heal}: {error:#}");
                 self.say(&sentence);
                 self.findings.unrecovered.push(sentence);
             }
+            self.heals.pop();
         }
     }
 }

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use cli::output::Rows;
 
 use super::{
+    forecast,
     report::{Distribution, Report, seconds},
     timeline::Latency,
 };
@@ -28,7 +29,7 @@ pub fn render(runs: &[Report], distributions: &[Distribution], left: &[String]) 
     for sentence in left {
         let _ = writeln!(text, "left behind: {sentence}");
     }
-    text.trim_end().to_owned()
+    cli::output::printable(text.trim_end()).into_owned()
 }
 
 fn line(number: usize, run: &Report) -> String {
@@ -62,6 +63,10 @@ fn one(run: &Report) -> String {
         for sentence in sentences {
             let _ = writeln!(text, "{name}: {sentence}");
         }
+    }
+    let machines = forecast::rows(run);
+    if !machines.is_empty() {
+        let _ = writeln!(text, "\n{}", Rows::new(&forecast::HEADER, machines).render(None));
     }
     let measure = |m: &super::report::Measure| {
         vec![m.name.to_owned(), m.of.clone(), seconds(m.micros), m.target_micros.map(seconds).unwrap_or_default()]
@@ -98,7 +103,10 @@ fn latency(name: &str, l: Latency) -> Vec<String> {
 /// Describes the data that a machine lost.
 pub fn lost(window_millis: Option<u64>) -> String {
     match window_millis {
-        Some(millis) => format!("what was written in {}, since its newest backup", seconds(millis * 1000)),
+        Some(millis) => format!(
+            "what was written in {}, since its newest backup; its former disk is in quarantine",
+            seconds(millis * 1000)
+        ),
         None => "all that was ever written: it was made from its first image".into(),
     }
 }
@@ -119,6 +127,7 @@ mod tests {
             "(simulated)",
             "evidence: its first process is gone",
             "vm-1 lost what was written in 90.00 s",
+            "restarted on h2",
             "25 times a second",
         ] {
             assert!(text.contains(part), "no '{part}' in:\n{text}");

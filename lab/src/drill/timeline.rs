@@ -191,6 +191,12 @@ impl Timeline {
         self.homes.iter().filter(elsewhere).map(|change| change.at_micros).find(|at| *at >= since)
     }
 
+    /// Returns when the machine next began to run, on any host.
+    pub fn started(&self, vm: &str, since: Micros) -> Option<Micros> {
+        let starts = self.homes.iter().filter(|change| change.vm == vm && change.run == Run::Running);
+        starts.map(|change| change.at_micros).find(|at| *at >= since)
+    }
+
     /// Returns when the machine stopped running on this host: paused or ended.
     pub fn stopped_on(&self, vm: &str, host: &str, since: Micros) -> Option<Micros> {
         let stopped = |change: &&HomeChange| change.vm == vm && change.host == host && change.run != Run::Running;

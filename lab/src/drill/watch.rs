@@ -16,6 +16,7 @@ use super::{
 };
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+const ROWS_PER_LOOK: usize = 250;
 /// Timeout of one request. The next request is sent in any case.
 const PATIENCE: Duration = Duration::from_millis(500);
 
@@ -63,7 +64,7 @@ async fn watch_nodes(client: Client, record: Arc<Record>) {
                 }
             }
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        pause(before.len(), &record).await;
     }
 }
 
@@ -81,6 +82,13 @@ async fn watch_machines(client: Client, record: Arc<Record>) {
                 }
             }
         }
+        pause(before.len(), &record).await;
+    }
+}
+
+/// Waits longer after a longer list, so that watching does not load a large cloud.
+async fn pause(rows: usize, record: &Record) {
+    for _ in (0..=rows / ROWS_PER_LOOK).take_while(|_| !record.is_over()) {
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ControllerId, NodeId, Reason, StoragePoolId, Timestamp, VmId};
+use crate::{ControllerId, Loss, NodeId, Reason, StoragePoolId, Timestamp, VmId};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunKind {
@@ -25,6 +25,10 @@ impl RunKind {
 
     pub fn is_drill(self) -> bool {
         !matches!(self, Self::Update | Self::Reboot)
+    }
+
+    pub fn hits_leader(self) -> bool {
+        matches!(self, Self::LeaderKill | Self::ControllerPartition)
     }
 
     /// Lists what is done with each host.
@@ -90,6 +94,8 @@ pub struct RunOrder {
     pub force: bool,
     /// The time that machines get to shut down, or for which a drill's fault lasts.
     pub millis: u64,
+    /// A drill fails if a VM is down for longer; 0: no limit. It needs feature level 4.
+    pub max_outage_millis: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,6 +129,20 @@ pub struct NodeRun {
     pub former_alerts: Vec<String>,
     /// The machine that is moved to the host, to prove that it runs guests.
     pub probe: Option<VmId>,
+    /// When a drill's host was allowed to stage its fault.
+    pub fault_at: Option<Timestamp>,
+    /// What has become of `running`, once a drill has ended.
+    pub outcomes: Vec<DrillOutcome>,
+}
+
+/// What a drill has cost one VM.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrillOutcome {
+    pub vm: VmId,
+    pub node: Option<NodeId>,
+    /// From the fault until it was switched on again. `None` if it did not run at the end.
+    pub outage_millis: Option<u64>,
+    pub loss: Option<Loss>,
 }
 
 impl NodeRun {
@@ -178,6 +198,8 @@ pub enum RunNews {
     Failed(String),
     /// This machine is to move to the host.
     Probe(VmId),
+    /// The host stages a drill's fault now.
+    Staged,
 }
 
 /// Whether load moves machines.

@@ -69,6 +69,13 @@ pub fn entries() -> Vec<Entry> {
             stage: RunStage::Verify,
             news: RunNews::Probe(VmId(1)),
         }),
+        Command::Upkeep(UpkeepCommand::AdvanceRun {
+            run: 7,
+            node: NodeId(1),
+            stage: RunStage::Fault,
+            news: RunNews::Staged,
+        }),
+        Command::Upkeep(UpkeepCommand::StartRun { order: RunOrder { max_outage_millis: 5, ..RunOrder::default() } }),
         Command::ScalingGroup(ScalingGroupCommand::NoteChecks {
             group: ScalingGroupId(1),
             results: [(VmId(1), Some(false))].into(),

@@ -1,7 +1,7 @@
 //! Takes the steps of a run that act on the host itself: its update, its reboot, and a drill's fault.
 //!
 //! No command comes from a controller, only a step's name. A file records the last step before it begins, so none is taken twice.
-//! systemd does the work, so a fault ends by its timer whatever becomes of the agent, the leader or the client.
+//! systemd does the work, so a step goes on whatever becomes of the agent, the leader or the client.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,16 +11,20 @@ use api::{
     proto::{RunStepReply, RunStepRequest},
 };
 use model::{HypervisorKind, RunKind};
-use tokio::{process::Command, sync::Mutex};
+use tokio::sync::Mutex;
 
-use crate::{clock::boot_id, durable, host::Host, membership, shutdown};
+use crate::{
+    clock::boot_id,
+    durable, fault,
+    host::Host,
+    membership, shutdown,
+    systemd::{output, state_of},
+};
 
 const FILE: &str = "run-step.json";
 /// A simulated host's update fails with the text of this file.
 const SIMULATED_FAILURE: &str = "sim-update-failure";
 const UPDATE: &str = "trefoil-update.service";
-const DRILL: &str = "trefoil-drill.service";
-const MOST_FAULT_SECONDS: u64 = 25 * 60;
 
 pub async fn take(host: Arc<Host>, asked: RunStepRequest) -> Result<RunStepReply, ApiError> {
     static ALONE: Mutex<()> = Mutex::const_new(());
@@ -40,11 +44,14 @@ pub async fn take(host: Arc<Host>, asked: RunStepRequest) -> Result<RunStepReply
 
 /// Returns whether the step is done.
 async fn step(host: &Arc<Host>, RunStepRequest { run, step, millis }: &RunStepRequest) -> Result<bool> {
+    if step == api::upkeep::END_FAULT {
+        return fault::end(&host.data, *run).await;
+    }
     let kind = RunKind::ALL.into_iter().find(|it| it.word() == step).context("its agent does not know that step")?;
     let is_real = host.hypervisor.kind() != HypervisorKind::Simulated;
     let last: Option<(u64, RunKind, String)> = membership::read(&host.data, FILE)?;
     if let Some((.., boot)) = last.filter(|(last, was, _)| *run > 0 && (*last, *was as u8) >= (*run, kind as u8)) {
-        return is_done(host, kind, is_real, boot != boot_id()).await;
+        return is_done(host, *run, kind, is_real, boot != boot_id()).await;
     }
     if kind.is_drill() {
         ensure!(
@@ -68,26 +75,12 @@ async fn step(host: &Arc<Host>, RunStepRequest { run, step, millis }: &RunStepRe
         RunKind::Update if state_of(UPDATE).await == "activating" => {}
         RunKind::Update => drop(output(&["systemctl", "restart", "--no-block", UPDATE]).await?),
         RunKind::Reboot => shutdown::reboot(host, Duration::from_millis(*millis)).await?,
-        drill => {
-            let (fault, cure) = fault(drill);
-            let script = format!("sleep 1; {fault}; sleep {}", millis.div_ceil(1000).min(MOST_FAULT_SECONDS));
-            output(&[
-                "systemd-run",
-                "--collect",
-                "--unit",
-                DRILL,
-                &format!("--property=ExecStopPost={cure}"),
-                "sh",
-                "-ec",
-                &script,
-            ])
-            .await?;
-        }
+        drill => fault::order(&host.data, *run, drill, *millis).await?,
     }
     Ok(false)
 }
 
-async fn is_done(host: &Host, kind: RunKind, is_real: bool, has_booted: bool) -> Result<bool> {
+async fn is_done(host: &Host, run: u64, kind: RunKind, is_real: bool, has_booted: bool) -> Result<bool> {
     match kind {
         RunKind::Update if !is_real => {
             api::text::read(host.data.join(SIMULATED_FAILURE)).map_or(Ok(true), |why| bail!(why))
@@ -104,7 +97,7 @@ async fn is_done(host: &Host, kind: RunKind, is_real: bool, has_booted: bool) ->
         RunKind::Reboot if host.shutdown.has_begun() => Ok(false),
         RunKind::Reboot if is_real && !has_booted => bail!("its agent has restarted, but the host has not"),
         RunKind::Reboot => Ok(true),
-        _ => Ok(state_of(DRILL).await == "inactive"),
+        _ => fault::is_done(&host.data, run).await,
     }
 }
 
@@ -113,37 +106,4 @@ async fn kept_back_packages() -> String {
     let plan = output(&["apt-get", "--simulate", "dist-upgrade"]).await.unwrap_or_default();
     let names: Vec<&str> = plan.lines().filter_map(|line| line.strip_prefix("Inst ")?.split(' ').next()).collect();
     if names.is_empty() { String::new() } else { format!("apt has kept back {:.500}", names.join(", ")) }
-}
-
-/// Returns the shell commands of a fault, and the command that ends it.
-fn fault(drill: RunKind) -> (&'static str, &'static str) {
-    match drill {
-        RunKind::LeaderKill => {
-            ("systemctl kill --signal=KILL trefoil-controller", "systemctl start trefoil-controller")
-        }
-        RunKind::ControllerPartition => (
-            "nft 'table inet trefoil-drill { chain out { type filter hook output priority -300; meta skuid trefoil oif != lo drop; }; }'",
-            "nft delete table inet trefoil-drill",
-        ),
-        RunKind::AgentHang => (
-            "systemctl kill --kill-whom=main --signal=STOP trefoil-agent",
-            "systemctl kill --kill-whom=main --signal=CONT trefoil-agent",
-        ),
-        RunKind::NodePower => ("reboot --force --no-sync", "true"),
-        RunKind::Update | RunKind::Reboot => ("true", "true"),
-    }
-}
-
-/// A unit that waits for its start counts as `activating`. Empty while systemd does not answer, as during its own upgrade.
-async fn state_of(unit: &str) -> String {
-    let shown = output(&["systemctl", "show", "--property=ActiveState,Job", unit]).await.unwrap_or_default();
-    let value = |key| shown.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
-    if value("Job=").is_empty() { value("ActiveState=") } else { "activating" }.into()
-}
-
-async fn output(words: &[&str]) -> Result<String> {
-    let ended =
-        Command::new(words[0]).args(&words[1..]).output().await.with_context(|| format!("cannot run {}", words[0]))?;
-    ensure!(ended.status.success(), "{}: {}", words[0], String::from_utf8_lossy(&ended.stderr).trim());
-    Ok(String::from_utf8_lossy(&ended.stdout).into())
 }

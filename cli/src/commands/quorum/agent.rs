@@ -77,6 +77,13 @@ pub enum AgentCommand {
         #[arg(long, value_name = "TIME", value_parser = duration, default_value = "3m")]
         grace: Duration,
     },
+    /// Stages the fault of a live drill; started by the agent
+    #[command(hide = true, after_help = "Example:\n  trefoil agent drill --data /var/lib/trefoil/agent")]
+    Drill {
+        /// The agent's directory
+        #[arg(long, value_name = "DIRECTORY")]
+        data: PathBuf,
+    },
     /// Runs the agent in the foreground; guests keep running when it ends
     #[command(after_help = "Example:\n  trefoil agent run --data /var/lib/trefoil/agent")]
     Run {
@@ -213,8 +220,10 @@ pub async fn run(command: AgentCommand, format: Format) -> Result<()> {
             agent::stop_guests(config, grace, |on| eprintln!("{on} guests are on")).await?;
             Ok(output::print(format, &json!({ "on": 0 }), || "all guests are off".into())?)
         }
+        AgentCommand::Drill { data } => nodeagent::fault::stage(&data).await,
         AgentCommand::Run { host, .. } => {
             let settings = host.settings.over(load(&host.data)?);
+            nodeagent::fault::stay_away(&host.data).await;
             agent::run(settings.config(host.data)?, Box::pin(asked_to_end()?)).await
         }
     }

@@ -9,8 +9,8 @@ use api::{
 };
 use futures::{StreamExt, stream};
 use model::{
-    Command, Node, NodeId, NodeRun, NodeState, Noun, Reply, RunKind, RunOrder, State, UpkeepCommand, Vm, level,
-    moment::moment_text, placement::Failed, plan::moves, setting,
+    Command, DrillOutcome, Node, NodeId, NodeRun, NodeState, Noun, Reply, RunKind, RunOrder, State, UpkeepCommand, Vm,
+    forecast::DataLoss, level, moment::moment_text, placement::Failed, plan::moves, setting,
 };
 
 use crate::{
@@ -24,6 +24,7 @@ const MOST_HOLD_MILLIS: u64 = 10 * 60_000;
 /// Limit the machines that a run names as stuck, and the nodes that are searched for them at its start.
 const MOST_NAMED: usize = 100;
 const MOST_SEARCHED: usize = 100;
+const MAX_NAMED_LOSSES: usize = 10;
 const MAX_ASKED_HOSTS: usize = 8;
 const ASKED_AT_ONCE: usize = 4;
 const WARNINGS_TIMEOUT: Duration = Duration::from_secs(4);
@@ -84,7 +85,7 @@ impl Service {
                 is_repeat,
             ))
         })?;
-        let warnings = if is_repeat { Vec::new() } else { self.obstacles(&order, &first, call.body.dry_run).await? };
+        let warnings = if is_repeat { Vec::new() } else { self.obstacles(&order, &first, &call.body).await? };
         if call.body.dry_run {
             let run = self.core.replica.read(|state| view(state, 0, &NodeRun { order, ..NodeRun::default() }));
             return Ok(proto::NodeRun { kind: run.kind, nodes: run.nodes, warnings, ..Default::default() });
@@ -97,7 +98,13 @@ impl Service {
     }
 
     /// Refuses a run whose first host cannot begin. Returns what stands in its way later.
-    async fn obstacles(&self, order: &RunOrder, first: &Node, is_dry: bool) -> Result<Vec<String>, ApiError> {
+    async fn obstacles(
+        &self,
+        order: &RunOrder,
+        first: &Node,
+        body: &proto::StartNodeRunRequest,
+    ) -> Result<Vec<String>, ApiError> {
+        let is_dry = body.dry_run;
         let refusal = self.core.run_step(first, 0, order.kind.word(), 0).await?.failure;
         if !refusal.is_empty() {
             return Err(ErrorCode::Precondition.error(format!("{}: {refusal}", first.name)));
@@ -109,6 +116,16 @@ impl Service {
                 Ok((_, warning)) => return Err(ErrorCode::Precondition.error(warning)),
                 Err(error) if !is_dry => return Err(error),
                 Err(error) => all.push(error.message),
+            }
+            let findings = self.core.findings(None).await;
+            if let Some(why) = self.core.replica.read(|state| findings.missing_voter(state, first.id)) {
+                all.push(format!("a drill needs all other controllers, but {why}"));
+            }
+            if order.kind == RunKind::NodePower && !body.accept_data_loss {
+                all.extend(self.data_loss(first).await?);
+            }
+            if let Some(refusal) = all.first().filter(|_| !is_dry) {
+                return Err(ErrorCode::Precondition.error(refusal));
             }
         } else {
             all = self.obstacles_of_hosts(order, is_dry).await;
@@ -131,6 +148,24 @@ impl Service {
             tokio::task::yield_now().await;
         }
         Ok(all)
+    }
+
+    /// Names the VMs that would go back to their backups if the host were lost.
+    async fn data_loss(&self, node: &Node) -> Result<Option<String>, ApiError> {
+        let forecast = self.core.forecast([node.id].into()).await?;
+        let losers = forecast.vms.iter().filter(|it| it.data_loss == DataLoss::SinceBackup);
+        let mut names: Vec<String> = losers.map(|it| format!("{}/{}", it.tenant_name, it.name)).collect();
+        if names.len() > MAX_NAMED_LOSSES {
+            let more = names.drain(MAX_NAMED_LOSSES..).count();
+            names.push(format!("{more} more"));
+        }
+        Ok((!names.is_empty()).then(|| {
+            format!(
+                "{} would lose all data since the last backup; migrate from {} first, or give --accept-data-loss",
+                names.join(", "),
+                node.name
+            )
+        }))
     }
 
     /// Names each host that is not up. Asks about the first hosts and those with a controller, because that takes seconds each.
@@ -220,6 +255,15 @@ fn order(state: &State, body: &proto::StartNodeRunRequest, leaders: Option<NodeI
             format!("0s to {}", exact_duration_text(most)),
         ));
     }
+    let unsuited = [
+        ("hold_millis", body.hold_millis > 0 && !kind.is_drill()),
+        ("allow_stop", body.allow_stop && kind.is_drill()),
+        ("accept_data_loss", body.accept_data_loss && kind != RunKind::NodePower),
+        ("max_outage_millis", body.max_outage_millis > 0 && kind != RunKind::NodePower),
+    ];
+    if let Some((field, _)) = unsuited.into_iter().find(|(_, is_unsuited)| *is_unsuited) {
+        return Err(ApiError::invalid(format!("{} does not take {field}", kind.word())).about(field));
+    }
     if !kind.is_drill() {
         nodes.extend(
             state
@@ -228,7 +272,14 @@ fn order(state: &State, body: &proto::StartNodeRunRequest, leaders: Option<NodeI
                 .filter(|it| body.all && it.state != NodeState::Joined && !it.maintenance)
                 .map(|it| it.id),
         );
-        return Ok(RunOrder { kind, nodes, allow_stop: body.allow_stop, force: body.force, millis });
+        return Ok(RunOrder {
+            kind,
+            nodes,
+            allow_stop: body.allow_stop,
+            force: body.force,
+            millis,
+            max_outage_millis: 0,
+        });
     }
     let node = match (kind, &nodes[..]) {
         _ if body.all || body.force => Err(ApiError::invalid("a drill takes neither all nor force").about("kind")),
@@ -242,7 +293,7 @@ fn order(state: &State, body: &proto::StartNodeRunRequest, leaders: Option<NodeI
         .about("nodes")),
     }?;
     let millis = millis + NOTICED_MILLIS + state.setting(setting::NODE_SILENCE).min(MOST_HOLD_MILLIS);
-    Ok(RunOrder { kind, nodes: vec![node], millis, ..RunOrder::default() })
+    Ok(RunOrder { kind, nodes: vec![node], millis, max_outage_millis: body.max_outage_millis, ..RunOrder::default() })
 }
 
 fn one(state: &State, name: &str) -> Result<proto::NodeRun, ApiError> {
@@ -269,5 +320,20 @@ fn view(state: &State, number: u64, run: &NodeRun) -> proto::NodeRun {
         ended_at_millis: run.ended_at.unwrap_or_default().0,
         steps: run.steps.iter().map(|(at, step)| format!("{} {step}", moment_text(at.0))).collect(),
         warnings: Vec::new(),
+        fault_at_millis: run.fault_at.unwrap_or_default().0,
+        outcomes: run.outcomes.iter().map(|it| outcome_view(state, it)).collect(),
+    }
+}
+
+fn outcome_view(state: &State, outcome: &DrillOutcome) -> proto::DrillOutcome {
+    let vm = state.vms().get(&outcome.vm);
+    proto::DrillOutcome {
+        vm: outcome.vm.to_string(),
+        name: vm.map(|it| it.name.clone()).unwrap_or_default(),
+        tenant: vm.and_then(|it| state.tenants().get(&it.tenant)).map(|it| it.name.clone()).unwrap_or_default(),
+        node: outcome.node.and_then(|it| state.nodes().get(&it)).map(|it| it.name.clone()).unwrap_or_default(),
+        outage_millis: outcome.outage_millis,
+        lost_data: outcome.loss.is_some(),
+        data_from_millis: outcome.loss.and_then(|it| it.data_from).unwrap_or_default().0,
     }
 }

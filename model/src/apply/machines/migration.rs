@@ -286,7 +286,7 @@ impl State {
         }
     }
 
-    pub(in crate::apply) fn node_name(&self, id: NodeId) -> String {
+    pub(crate) fn node_name(&self, id: NodeId) -> String {
         self.nodes.get(&id).map_or_else(|| id.to_string(), |node| node.name.clone())
     }
 

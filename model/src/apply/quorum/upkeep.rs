@@ -183,6 +183,7 @@ impl State {
                 run.steps.push((m.now, self.reason(ReasonCode::Event, format!("{name}: after {took}, {what}"))));
                 return Ok(NodeRun { effect_at: Some(m.now), ..run });
             }
+            RunNews::Staged => return Ok(NodeRun { fault_at: run.fault_at.or(Some(m.now)), ..run }),
             RunNews::Probe(vm) => {
                 if run.stage != RunStage::Verify || run.former_cordon.is_some_and(|(cordoned, _)| cordoned) {
                     return Err(Rejection::Stale(format!("run {number} moves no machine to {name}")));
@@ -248,6 +249,13 @@ impl State {
     }
 
     fn release_node(&mut self, m: EntryContext, number: u64, run: &mut NodeRun, node: NodeId) {
+        if let Some(since) = run.fault_at {
+            let outcomes = self.drill_outcomes(run, node);
+            if let Some(summary) = self.drill_summary(&outcomes, since) {
+                run.add_step(m.now, self.reason(ReasonCode::Event, summary));
+            }
+            run.outcomes = outcomes.into_iter().map(|(_, outcome)| outcome).collect();
+        }
         if let Some((cordoned, draining)) = run.former_cordon.take() {
             self.unsettle_volumes_on(node);
             self.nodes

@@ -1,6 +1,6 @@
 #!/bin/bash
 # One story on three servers whose Ceph `trefoil setup` has made. Their disks are files: debian13.sh has LVM.
-#   three.sh demo|interrupted|power|later-days|fourth
+#   three.sh demo|interrupted|power|later-days|fourth|drills
 # Lines that begin with `==` tell the story. Status 3: skipped.
 # shellcheck source=tests/src/accept/machines.sh
 . "$(dirname "$0")/../machines.sh"
@@ -248,5 +248,10 @@ case $1 in
   power) power ;;
   later-days) if ! says notes t volume list; then keys_and_move; fi; replace_server ;;
   fourth) fourth ;;
+  drills)
+    # shellcheck source=tests/src/accept/servers/drills.sh
+    . "$here/servers/drills.sh"
+    drills
+    ;;
   *) fail "no story $1" ;;
 esac

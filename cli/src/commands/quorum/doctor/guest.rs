@@ -20,8 +20,9 @@ use tokio::time::Instant;
 
 use super::{Check, Finding, advice, bad, good, routes};
 use crate::{
-    commands::{asked_to_end, local},
+    commands::local,
     context::{Context, list, read, step},
+    interrupts::Interrupts,
     quantity::{duration, duration_text, size_text},
     wait::{Goal, WaitArgs, until},
 };
@@ -78,16 +79,17 @@ pub(super) async fn run(
     // Here --timeout is the limit of a step. A controller that is away must not be waited for that long.
     context.client = context.client.with_deadline(DEFAULT_DEADLINE);
     let trial = Trial::of(&cluster, &node, args.timeout, &context).await?;
-    let mut checks = Vec::new();
+    trial.must_own_tenant().await?;
+    let (mut checks, mut interrupts) = (Vec::new(), Interrupts::catch().map_err(|error| local(error.into()))?);
     let interrupted = tokio::select! {
         () = try_all(&trial, args, &mut checks) => false,
-        () = asked_to_end().map_err(local)? => true,
+        _ = interrupts.next() => true,
     };
     eprintln!("removing the guest");
     let next_time = "the next 'trefoil doctor --guest' on this host removes it";
     let removal = tokio::select! {
         removed = trial.remove() => removed,
-        () = asked_to_end().map_err(local)? => Err(ErrorCode::Failed.error("it was interrupted")),
+        _ = interrupts.next() => Err(ErrorCode::Failed.error("it was interrupted")),
     };
     let removal = match removal {
         Ok(()) => good("all that this made is removed"),

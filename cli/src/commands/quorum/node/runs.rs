@@ -1,4 +1,4 @@
-//! `trefoil node update` and `node runs`, and the drills that the cloud itself runs.
+//! `trefoil node update` and `node runs`.
 
 use std::time::Duration;
 
@@ -11,9 +11,8 @@ use clap::Args;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    arguments::Global,
     context::{Context, change, read},
-    output::{Format, Rows, printable},
+    output::{Rows, printable},
     quantity::duration,
 };
 
@@ -62,7 +61,7 @@ pub struct RunsArgs {
 pub(super) async fn update(args: UpdateArgs, context: &Context) -> Result<(), ApiError> {
     let UpdateArgs { nodes, all, dry_run, allow_stop, force, grace, wait, no_wait } = args;
     let (kind, grace_millis) = ("update".into(), grace.as_millis().try_into().unwrap_or(u64::MAX));
-    let body = StartNodeRunRequest { kind, nodes, all, allow_stop, force, dry_run, grace_millis, hold_millis: 0 };
+    let body = StartNodeRunRequest { kind, nodes, all, allow_stop, force, dry_run, grace_millis, ..Default::default() };
     let run = change!(context.patient(), start_node_run, body)?;
     if dry_run {
         let found =
@@ -83,15 +82,6 @@ pub(super) async fn show(args: RunsArgs, context: &Context) -> Result<(), ApiErr
         }
     };
     finish(run, args.wait, context).await
-}
-
-/// Starts a drill on the cloud of the client's configuration, and waits for its verdict.
-///
-/// # Errors
-/// When it is refused, or does not pass.
-pub async fn drill(body: StartNodeRunRequest, global: &Global, format: Format) -> Result<(), ApiError> {
-    let context = &Context::new(global, format)?;
-    finish(change!(context.patient(), start_node_run, body)?, true, context).await
 }
 
 async fn finish(run: NodeRun, wait: bool, context: &Context) -> Result<(), ApiError> {
@@ -129,8 +119,7 @@ pub(super) async fn follow(
 pub(super) fn verdict(run: &NodeRun) -> Result<(), ApiError> {
     match &*run.status {
         "failed" => Err(ErrorCode::Failed.error(&run.failure)),
-        "unknown" => Err(ErrorCode::Unproven
-            .error("the fault has shown no effect; 'journalctl -u trefoil-drill' on the node may say why")),
+        "unknown" => Err(ErrorCode::Unproven.error(run.doubt())),
         _ => Ok(()),
     }
 }

@@ -78,9 +78,26 @@ impl Trial {
         step!(self.context, label_node, LabelNodeRequest { name: node.into(), labels }).map(drop)
     }
 
+    /// Fails if the tenant has a machine, a network or an image that no trial has made.
+    pub async fn must_own_tenant(&self) -> Result<(), ApiError> {
+        let (context, tenant) = (&self.context, &self.context.tenant);
+        let body = ListVmsRequest { tenant: tenant.clone(), ..ListVmsRequest::default() };
+        let Some(page) = unless("not-found", read!(context, list_vms, body))? else { return Ok(()) };
+        let images = list!(context, list_images, images).images.into_iter().filter(|it| it.tenant == *tenant);
+        let images = images.filter(|it| it.backup_of.is_empty()).map(|it| it.name);
+        let networks = list!(context, list_networks, networks).networks.into_iter().map(|it| it.name);
+        match page.vms.into_iter().map(|it| it.name).chain(images).chain(networks).find(|name| name != NAME) {
+            None => Ok(()),
+            Some(name) => Err(ErrorCode::Precondition.error(format!(
+                "the tenant {tenant} has '{name}', which this check did not make and would delete: remove it first"
+            ))),
+        }
+    }
+
     /// Removes the tenant with all that it has, and the labels. Changes nothing if they do not exist.
     pub async fn remove(&self) -> Result<(), ApiError> {
         let give_up = Instant::now() + self.patience;
+        self.must_own_tenant().await?;
         loop {
             // Hosts let go of a machine and of its network some time after their deletion.
             match self.remove_what_is_free().await {

@@ -1,0 +1,173 @@
+#!/bin/bash
+# The stories of three.sh in which the servers stage the faults of live drills.
+# shellcheck disable=SC2154
+
+allow_drills() {
+  local i
+  ! grep -q drills "$dir/1/root/var/lib/trefoil/agent/agent.toml" || return 0
+  refused 'allows no drills' t drill run leader-kill --live
+  for i in 1 2 3; do on $i 'sed -i "1i drills = true" /var/lib/trefoil/agent/agent.toml; systemctl restart trefoil-agent'; done
+}
+
+millis() { date +%s%3N; }
+leader() { field '*[c["name"][-1] for c in it["controllers"] if c["role"] == "leader"]' quorum status; }
+result() { python3 -c "import json, sys; it = json.load(open(sys.argv[1])); run = it['runs'][-1]; print($1)" "$dir/drill.json"; }
+inventory() { field '*[t["id"] for t in it["tenants"]]' tenant list; field '*[v["id"] for v in it["vms"]]' vm list; }
+
+# These look at the kernel of server $1, not at what the cloud says.
+is_staged() {
+  case $2 in
+    leader-kill) ! on "$1" 'pgrep -f "trefoil [c]ontroller run"' ;;
+    controller-partition) on "$1" 'nft list table inet trefoil-drill' ;;
+    agent-hang) on "$1" 'pgrep --runstates T -f "trefoil [a]gent run"' ;;
+    node-power) ! on "$1" 'grep -q ":1D38 0*:0000 0A" /proc/net/tcp /proc/net/tcp6' ;;
+  esac >/dev/null 2>&1
+}
+
+# Starts drill $1 in the background. Sets `client`, and `host` to the server that it hits: that of the machine $target.
+begin() {
+  local node=()
+  await is_whole
+  host=$(leader)
+  case $1 in agent-hang | node-power) host=$(host_of "${target:-victim}") node=(--node "rack$host") ;; esac
+  ip netns exec "$switch" "$TREFOIL_BIN" drill run "$@" "${node[@]}" --live --output json >"$dir/drill.json" 2>"$dir/drill.log" &
+  client=$!
+}
+
+has_effect() {
+  kill -0 "$client" 2>/dev/null || fail "$(<"$dir/drill.log")"
+  says 'running .*: after ' field '*[(r["status"] + " " + " ".join(r["steps"])) for r in it["runs"][:1]]' node runs
+}
+
+# Waits for the drill, which must end with verdict $1, and for a reason that matches $2.
+ends_as() {
+  local status=0 why
+  wait "$client" || status=$?
+  why=$(result '*run["broken"], *run["unrecovered"], *run["doubts"]') || fail "$(<"$dir/drill.log")"
+  says "^$1 $1 .*($2)" echo "$(result 'it["verdict"], it["status"]') $why" || fail "not $1 for '$2': $why $(<"$dir/drill.log")"
+  [[ "$1$status" =~ ^(passed0|failed1)$ ]] || fail "$1 with status $status"
+  [ -z "$why" ] || tell "    $1: $why"
+}
+
+# Runs a command while the fault of drill $1 is in force. The fault must be gone 10 s after it.
+ends_fault() {
+  local took
+  await has_effect
+  is_staged "$host" "$1" || fail "$1 is not in force"
+  "${@:2}" >/dev/null
+  took=$(millis)
+  while is_staged "$host" "$1"; do
+    (($(millis) - took < 60000)) || fail "$1 outlasts: ${*:2}"
+    sleep 0.1
+  done
+  took=$(($(millis) - took))
+  tell "  $1 has ended $took ms after: ${*:2}"
+  ((took <= 10000)) || fail 'the bar is 10 s'
+}
+
+cancel() { t node runs "$(field 'it["runs"][0]["id"]' node runs)" --cancel; }
+
+drills_pass() {
+  local drill before probe pair
+  before=$(inventory)
+  for drill in "$@"; do
+    await is_whole
+    ip netns exec "$switch" python3 "$here/servers/outage.py" "$victim" "$switch" >"$dir/probe" &
+    probe=$!
+    begin "$drill" --report "$dir/$drill.html"
+    ends_as passed ''
+    kill $probe
+    wait $probe
+    read -ra pair <<<"$(result "run['client']['write_gap_micros'] // 1000, sum(v['outage_micros'] for v in run['vms'] if v['vm'] == '$victim') // 1000") $(<"$dir/probe")"
+    tell "$drill has passed. No write for ${pair[0]} ms (probe: ${pair[2]}); victim down for ${pair[1]} ms (probe: ${pair[3]})"
+    (((pair[0] - pair[2]) ** 2 <= 2000 ** 2 && (pair[1] - pair[3]) ** 2 <= 2000 ** 2)) || fail 'the bar is 2 s'
+  done
+  [ "$(inventory)" = "$before" ] || fail "the drills have left something: $(inventory)"
+}
+
+drills_cancelled() {
+  local drill
+  for drill in "$@"; do
+    begin "$drill" --hold 10m
+    ends_fault "$drill" cancel
+    ends_as failed cancelled
+  done
+}
+
+# Each drill meets a second failure, so the cloud lacks what the drill is to prove.
+drills_beside_a_failure() {
+  local drill other
+  for drill in "$@"; do
+    begin "$drill" --hold 10m
+    other=$((host % 3 + 1))
+    ends_fault "$drill" machines unplug $other
+    machines boot $other
+    ends_as failed 'ended .*early'
+  done
+}
+
+drills_ended_on_the_host() {
+  local rules
+  begin controller-partition --hold 10m
+  rules=$(on "$host" 'nft list tables')
+  ends_fault controller-partition on "$host" 'systemctl kill --signal KILL trefoil-drill'
+  ends_as failed 'ended early on the host'
+  [ "$(on "$host" 'nft list tables')" = "$rules" ] || fail 'a table is left'
+  begin leader-kill --hold 10m
+  ends_fault leader-kill on "$host" 'systemctl stop trefoil-drill'
+  ends_as failed 'ended early on the host'
+}
+
+# The guard that works is that of its unit, or one that the agent has started.
+stop_guard() {
+  local agent
+  agent=$(on "$host" 'systemctl show -P MainPID trefoil-agent')
+  on "$host" "systemctl stop trefoil-guard; { pgrep -P $agent -f '[a]gent guard' || true; } | xargs -r kill -KILL"
+}
+
+agent_hang_fails_without_a_guard() {
+  begin agent-hang --hold 10m
+  ends_fault agent-hang stop_guard
+  ends_as failed 'guard does not keep the lease'
+  on "$host" 'systemctl start trefoil-guard'
+  runs_on victim "$host" || fail 'the machine has moved'
+}
+
+controller_partition_fails_without_a_majority() {
+  begin controller-partition --hold 10m
+  ends_fault controller-partition on $((host % 3 + 1)) 'systemctl stop trefoil-controller'
+  ends_as failed 'ended .*early'
+  on $((host % 3 + 1)) 'systemctl start trefoil-controller'
+}
+
+drills_tell_the_cost() {
+  local target=local boot
+  await is_whole
+  create local --storage-pool local --recovery available
+  t backup create local --wait
+  await says '^[1-9]' field 'it["backups"]["safe_at_millis"]' vm show local
+  host=$(host_of local) boot=$(boots)
+  refused 'acme/local would lose .*--accept-data-loss' t drill run node-power --live --node "rack$host"
+  show t drill run node-power --live --node "rack$host" --rehearsal || true
+  [ "$(boots)" = "$boot" ] || fail 'a server was reset'
+  t node label "rack$host" only
+  create tied --node-label only
+  create off --node-label only --recovery none
+  begin node-power --accept-data-loss
+  ends_as failed 'tied is available, and has not failed over'
+  show result '*it["steps"], sep="\n"'
+  says 'local runs on .* has lost.*off is stopped' result 'it["steps"]' || fail 'a machine is not named'
+  for target in local tied off; do t vm delete $target --wait; done
+}
+
+drills() {
+  local faults=(leader-kill controller-partition agent-hang node-power)
+  allow_drills
+  drills_pass "${faults[@]}"
+  drills_cancelled "${faults[@]}"
+  drills_beside_a_failure "${faults[@]}"
+  drills_ended_on_the_host
+  agent_hang_fails_without_a_guard
+  controller_partition_fails_without_a_majority
+  drills_tell_the_cost
+}

@@ -1,0 +1,118 @@
+//! No drill passes on a cloud that lacks what the drill is to prove. `lab/src/drill/kind.rs` demands such a test of each drill.
+
+use super::{harmless::inventory, *};
+
+/// Runs a drill, and stops its process for `sabotage` once it has printed `line`. Checks that it fails, and returns why.
+fn failure(up: &Up, arguments: &[&str], line: &str, sabotage: impl FnOnce()) -> String {
+    let (child, mut told) = up.begin_drill(arguments);
+    heard(&mut told, line);
+    signal(&child, Signal::SIGSTOP);
+    sabotage();
+    signal(&child, Signal::SIGCONT);
+    let rest: Vec<String> = told.map_while(Result::ok).collect();
+    let (report, status) = report(&child.wait_with_output().unwrap());
+    assert_eq!((&report["verdict"], status), (&"failed".into(), 1), "{rest:?}");
+    [sentences(&report, "broken"), sentences(&report, "unrecovered")].concat().join("; ")
+}
+
+fn followers(up: &Up) -> Vec<String> {
+    let status = up.typed("quorum status");
+    let voters = status["controllers"].as_array().unwrap().iter().filter(|it| it["role"] == "voter");
+    voters.map(|it| it["name"].as_str().unwrap().to_owned()).collect()
+}
+
+fn without_followers(drill: &str, count: usize) -> String {
+    let up = Up::begin();
+    let kill = |name: &String| assert!(up.run(&["lab", "kill", name]).status.success());
+    failure(&up, &[drill, "--timeout", "5s"], "all is well", || followers(&up)[..count].iter().for_each(kill))
+}
+
+/// Gives the cloud a machine that must move, and fits only on its own host.
+fn tie_to_one_host(up: &impl Fn(&str), disk: &Path) {
+    fs::write(disk, vec![7; 1 << 20]).unwrap();
+    up("tenant create acme");
+    up("network create blue --range 10.0.0.0/24");
+    up(&format!("image import {} --name disk --format raw", disk.display()));
+    up("node label h1 only");
+    up(
+        "vm create web --image disk --flavor tiny --network blue --recovery available --disposable --node-label only --wait",
+    );
+}
+
+#[test]
+#[ignore = "make test-long PART=drills"]
+fn leader_kill_fails_where_nobody_can_take_over() {
+    assert!(without_followers("leader-kill", 1).contains("another controller leads"));
+}
+
+#[test]
+#[ignore = "make test-long PART=drills"]
+fn leader_transfer_fails_where_nobody_can_take_over() {
+    assert!(without_followers("leader-transfer", 2).contains("broke off"));
+}
+
+#[test]
+#[ignore = "make test-long PART=drills"]
+fn controller_wipe_fails_where_no_majority_admits_it_again() {
+    assert!(without_followers("controller-wipe", 1).contains("broke off"));
+}
+
+#[test]
+#[ignore = "make test-long PART=drills"]
+fn disk_full_fails_where_the_controller_does_not_come_back() {
+    let up = Up::begin();
+    let name = followers(&up).remove(0);
+    let why = failure(&up, &["disk-full"], "has stopped by itself", || fs::remove_dir_all(up.dir.join(&name)).unwrap());
+    assert!(why.contains(&format!("{name} is started")), "{why}");
+}
+
+#[test]
+#[ignore = "make test-long PART=drills"]
+fn clock_step_fails_where_the_time_follows_the_wrong_clock() {
+    let up = Up::begin();
+    let why = failure(&up, &["clock-step"], "is 1 h from the true time", || drop(up.typed("quorum accept-clock")));
+    assert!(why.contains("time"), "{why}");
+}
+
+#[test]
+#[ignore = "make test-long PART=drills"]
+fn lost_majority_fails_without_the_recovery_key() {
+    let up = Up::begin();
+    let lose_key = || fs::remove_file(up.dir.join("recovery.key")).unwrap();
+    let why = failure(&up, &["lost-majority", "--timeout", "5s"], "all is well", lose_key);
+    assert!(why.contains("recovery.key"), "{why}");
+}
+
+#[test]
+#[ignore = "make test-long PART=drills"]
+fn node_power_fails_where_the_machine_fits_nowhere_else() {
+    let up = Up::begin();
+    tie_to_one_host(&|line| drop(up.typed(line)), &up.dir.join("disk.raw"));
+    let before = inventory(&up);
+    let why = failure(&up, &["node-power", "--max-outage", "15s"], "Forecast", || {});
+    assert!(why.contains("runs on another host") && why.contains("over the limit"), "{why}");
+    assert_eq!(inventory(&up), before);
+}
+
+#[test]
+#[ignore = "needs root and libvirt: make test-long PART=drills"]
+fn node_partition_fails_where_the_machine_fits_nowhere_else() {
+    let up = Up(testkit::up::Up::with_libvirt());
+    tie_to_one_host(&|line| drop(up.typed(line)), &up.dir.join("disk.raw"));
+    let why = failure(&up, &["node-partition", "--max-outage", "15s"], "Forecast", || {});
+    assert!(why.contains("runs on another host"), "{why}");
+}
+
+#[test]
+#[ignore = "make test-long PART=drills"]
+fn backup_restore_fails_where_the_backup_does_not_boot_or_fits_nowhere() {
+    let up = Up::begin();
+    furnish(&up);
+    up.typed("backup create web --wait");
+    up.typed("parameter set drill web");
+    let (before, drill) = (inventory(&up), ["backup-restore", "--live", "--hold", "1s"]);
+    assert!(failure(&up, &drill, "all is well", || {}).contains("the backup of web"));
+    let cordon = || ["h1", "h2", "h3"].iter().for_each(|host| drop(up.ok(&["node", "cordon", host])));
+    assert!(failure(&up, &drill, "all is well", cordon).contains("no host has the capacity"));
+    assert_eq!(inventory(&up), before);
+}
