@@ -148,6 +148,7 @@ async fn a_restore_after_ten_days_bills_none_of_them() {
     let began = cloud.typed("quorum status")["time_millis"].as_u64().unwrap();
     cloud.cluster.lose_site().unwrap();
     let (data, folder) = (cloud.folder().join("late"), cloud.folder());
+    std::fs::create_dir(&data).unwrap();
     let shim = Shim::new(&Shim::compile(folder).unwrap(), folder, "late", &data).unwrap();
     shim.begin_skew((10 * DAY_MILLIS * 1_000_000).cast_signed(), 0).unwrap();
     let line = init(&format!("{bucket} --old-site-is-off --output json"))
