@@ -24,6 +24,7 @@ use crate::{Store, point};
 
 /// Limits the objects in `epochs/` that are read.
 const MAX_BYTES: u64 = 1 << 16;
+const MAX_RESERVATIONS: usize = 20;
 
 /// The points that an epoch's state descends from.
 #[derive(Clone, Debug, Default)]
@@ -59,7 +60,6 @@ pub struct History {
     pub lineage: Lineage,
     /// The time of the newest that the cloud has signed.
     pub newest: u64,
-    pub points: usize,
 }
 
 impl std::fmt::Display for History {
@@ -72,7 +72,7 @@ impl std::fmt::Display for History {
             }
         };
         let (epoch, newest) = (self.lineage.epoch, moment_text(self.newest));
-        write!(f, "--history {epoch}: newest point {newest}, {} in all; {origin}", self.points)
+        write!(f, "--history {epoch} (newest point {newest}; {origin})")
     }
 }
 
@@ -92,17 +92,17 @@ pub(crate) fn open_ends<'a>(all: &'a [History], reclaim: &Reclaim) -> Vec<&'a Hi
 
 /// Returns the history that `wanted` names, or the only open end.
 pub(crate) fn choose<'a>(all: &'a [History], reclaim: &Reclaim, wanted: Option<u64>) -> Result<&'a History> {
-    let lines = |some: &[&History]| String::from_iter(some.iter().map(|it| format!("\n  {it}")));
+    let lines = |some: &[&History]| some.iter().map(ToString::to_string).collect::<Vec<_>>().join(" or ");
     if let Some(epoch) = wanted {
         return all.iter().find(|it| it.lineage.epoch == epoch).ok_or_else(|| {
             let all = lines(&all.iter().collect::<Vec<_>>());
-            anyhow!(ErrorCode::NotFound.error(format!("history {epoch} has no such restore point. There are:{all}")))
+            anyhow!(ErrorCode::NotFound.error(format!("history {epoch} has no such restore point; give {all}")))
         });
     }
     match open_ends(all, reclaim)[..] {
         [only] => Ok(only),
         ref ends => Err(anyhow!(ErrorCode::Precondition.error(format!(
-            "the bucket has {} histories of this cloud, and none has all points of the others. Choose one:{}",
+            "the bucket has {} histories of this cloud, and none has all points of the others; give {}",
             ends.len(),
             lines(ends)
         )))),
@@ -127,6 +127,23 @@ impl Reclaim {
 }
 
 impl Store {
+    /// Returns an epoch from `lowest` on that no other history has, also none that begins in the same second. Each restore writes
+    /// a mark and then lists, so at least one of two sees the other.
+    pub async fn reserve_epoch(&self, lowest: u64) -> Result<u64> {
+        let mut epoch = lowest;
+        for _ in 0..MAX_RESERVATIONS {
+            let (prefix, unique) = (format!("{}{epoch}.", self.prefix("epochs")), crate::unique());
+            let own = format!("{prefix}{unique}");
+            // With keys that only read, no point of this epoch will be written either.
+            self.s3.put_version(&own, "reserved".into(), 0, 0).await.ok();
+            if self.s3.versions(&prefix).await?.iter().all(|it| it.key == own) {
+                return Ok(epoch);
+            }
+            epoch += 1 + u64::from(unique.as_bytes()[0] % 2);
+        }
+        Err(anyhow!("other restores from this bucket are beginning; try again in a minute"))
+    }
+
     /// Records this quorum's epoch, and describes another history that is neither its ancestor nor given up.
     pub async fn claim(&self, authority: &CertificateAuthority, lineage: &Lineage) -> Result<Option<String>> {
         let own = format!("{}{}.pem", self.prefix("epochs"), lineage.epoch);
@@ -208,7 +225,7 @@ mod tests {
 
     fn history(epoch: u64, newest_second: u64, ancestors: &[(u64, u64)]) -> History {
         let ancestors = ancestors.iter().map(|(epoch, second)| (*epoch, second * 1000)).collect();
-        History { cloud: "c".into(), lineage: Lineage { epoch, ancestors }, newest: newest_second * 1000, points: 1 }
+        History { cloud: "c".into(), lineage: Lineage { epoch, ancestors }, newest: newest_second * 1000 }
     }
 
     fn ends(all: &[History], given_up: &[(u64, u64)]) -> Vec<u64> {
@@ -229,6 +246,14 @@ mod tests {
         assert_eq!(ends(&[history(0, 50, &[]), history(60, 70, &[])], &[]), [60]);
         assert_eq!(ends(&[history(0, 61, &[]), history(60, 70, &[])], &[]), [0, 60]);
         assert_eq!(ends(&[history(0, 50, &[]), history(60, 70, &[]), history(80, 90, &[(60, 70)])], &[]), [80]);
+    }
+
+    #[tokio::test]
+    async fn restores_of_the_same_second_get_different_epochs() {
+        let (_mock, url) = testkit::s3_mock::Mock::start().await;
+        let store = Store::of(crate::s3::S3::with_netrc(&url, "here", "default login a password b").unwrap(), "c");
+        let epochs = futures::future::try_join_all([100; 3].map(|it| store.reserve_epoch(it))).await.unwrap();
+        assert_eq!(std::collections::BTreeSet::from_iter(epochs).len(), 3);
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! trefoil-1/data/CLOUD/FOLDER/NUMBER.zst.age      a file, in parts; index.zst.age has their versions and digests
 //! trefoil-1/data/CLOUD/FOLDER/part-HASH.zst.age   a backup's new pieces; list-HASH.zst.age says where all of them are
 //! trefoil-1/epochs/CLOUD/EPOCH.pem                proves that a quorum was rebuilt
+//! trefoil-1/epochs/CLOUD/EPOCH.RANDOM             reserves the epoch for a restore
 //! trefoil-1/epochs/CLOUD/reclaim-NUMBER.json      signed; gives up other histories
 //! ```
 

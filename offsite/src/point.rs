@@ -217,9 +217,8 @@ impl Reader {
             }
             match self.open(s3, listed).await {
                 Ok(Point { epoch, ancestors, made_at, .. }) => {
-                    let times: BTreeSet<_> = all.iter().filter(|it| it.epoch == epoch).map(|it| it.made_at).collect();
                     let (cloud, lineage) = (listed.cloud.clone(), Lineage { epoch, ancestors });
-                    histories.insert(listed.epoch, History { cloud, lineage, newest: made_at, points: times.len() });
+                    histories.insert(listed.epoch, History { cloud, lineage, newest: made_at });
                 }
                 Err(error) => refused.push(error.downcast::<Damage>()?.0),
             }

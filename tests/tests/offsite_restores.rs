@@ -119,10 +119,10 @@ async fn a_dropped_restore_hides_no_later_point_and_its_site_reclaims_the_bucket
 
     let key = format!("--recovery-key @{}", cloud.cluster.recovery_file().display());
     let verify = format!("offsite verify {bucket} {key}");
-    cloud.refuses(&verify, &format!("--history {epoch}: "));
+    cloud.refuses(&verify, &format!("--history {epoch} ("));
     let spare = cloud.cluster.spare("unchosen").unwrap();
     let refused = cloud.cluster.type_at(&spare, &init(&format!("{bucket} --practice"))).unwrap();
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("--history 0: "));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("--history 0 ("));
     assert_eq!(cloud.typed(&format!("{verify} --history {epoch}"))["machines"], 1);
     assert_eq!(cloud.typed(&format!("{verify} --history 0"))["machines"], 2);
     cloud.typed("offsite drill");

@@ -75,16 +75,7 @@ pub async fn restore_site(
 ) -> Result<InitOutcome> {
     api::address::check(&args.advertise)?;
     fresh(&args.data)?;
-    let highest_epoch = found.histories.iter().map(|it| it.lineage.epoch).max().unwrap_or(0);
-    from_backup(args, found.backup, Some(recovery), purpose, Some(Site { point: found.point, access, highest_epoch }))
-        .await
-}
-
-struct Site {
-    point: offsite::Point,
-    access: offsite::Access,
-    /// Of all histories in the bucket.
-    highest_epoch: u64,
+    from_backup(args, found.backup, Some(recovery), purpose, Some((found.point, access))).await
 }
 
 async fn from_backup(
@@ -92,14 +83,15 @@ async fn from_backup(
     backup: quorum_backup::Backup,
     recovery: Option<RecoveryKey>,
     purpose: Purpose,
-    site: Option<Site>,
+    site: Option<(offsite::Point, offsite::Access)>,
 ) -> Result<InitOutcome> {
     ensure!(backup.format > 0 || recovery.is_none(), NO_KEY_IN_FORMAT_0);
     let (header, state) = (backup.header, backup.state);
     let is_trial = matches!(purpose, Purpose::Trial);
-    let epoch = epoch::next(&state, header.index, &header.ca_pem, purpose).await?;
-    // Two histories must not share an epoch.
-    let epoch = site.as_ref().map_or(epoch, |site| epoch.max(site.highest_epoch + 1));
+    let mut epoch = epoch::next(&state, header.index, &header.ca_pem, purpose).await?;
+    if let (Some((_, access)), Purpose::Real(_)) = (&site, purpose) {
+        epoch = offsite::Store::of(access.bucket()?, &header.cluster).reserve_epoch(epoch).await?;
+    }
     let (mut authority, mut recovery_key) = first_authority(epoch, &header.cluster, &header.ca_pem, recovery.clone())?;
     let is_practice = matches!(purpose, Purpose::Practice);
     let cluster = if is_practice { model::offsite::practice_id(&header.cluster) } else { header.cluster.clone() };
@@ -110,7 +102,7 @@ async fn from_backup(
         crate::core::cloud_keys::restore(&args.data, &state, &recovery)?;
     }
     let mut then = Vec::new();
-    if let Some(Site { point, access, .. }) = site {
+    if let Some((point, access)) = site {
         let sealed = crate::core::cloud_keys::adopt(&args.data, &point.keys, access.keys.as_bytes())?;
         let former = state.offsite().context("the point's state has no off-site store")?.config.clone();
         let config = model::OffsiteConfig { url: access.bucket()?.url, region: access.region, sealed, ..former };

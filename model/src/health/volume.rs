@@ -96,7 +96,12 @@ fn is_reached(state: &State, pool: StoragePoolId) -> bool {
 
 pub fn of_volume(state: &State, volume: &Volume) -> Health {
     if volume.stage == Stage::Failed {
-        let health = Health::new(Grade::Down, &*volume.reason).remedy("Delete it, and make it again from a backup.");
+        let mut readers = state.offsite().into_iter().flat_map(|store| &store.failed_readers);
+        let remedy = match readers.any(|it| it.0 == crate::Resource::Volume(volume.id)) {
+            true => "Repair or complete the bucket, then run 'trefoil offsite sync'.",
+            false => "Delete it, and make it again from a backup.",
+        };
+        let health = Health::new(Grade::Down, &*volume.reason).remedy(remedy);
         return health.alert(
             "volume-failed",
             volume.id,

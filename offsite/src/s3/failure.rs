@@ -39,6 +39,11 @@ impl Failure {
         let answer = format!("{error:#}");
         // The TLS library's error is wrapped where no downcast reaches it.
         let is_transient = !answer.contains("invalid peer certificate");
+        let answer = if is_transient {
+            answer
+        } else {
+            answer + "; check the certificate, and that this system trusts its authority"
+        };
         Self { request: request.into(), answer, is_transient, ..Self::default() }
     }
 

@@ -45,7 +45,8 @@ impl Keeper<'_> {
                 // Whoever has asked for this point relies on it. Sweeps check the bucket between the others.
                 let store = self.row();
                 if store.point.is_none_or(|last| last.index < store.point_asked) {
-                    self.look_for_other_history(&opened).await?;
+                    // A bucket that only refuses downloads still takes a point. The sweep reports that failure.
+                    self.look_for_other_history(&opened).await.ok();
                     self.find_missing(&opened).await?;
                 }
                 self.write_point(&opened).await

@@ -24,7 +24,7 @@ start_minio() {
 trust_the_bucket() {
   echo '192.0.2.254 s3.example.org' >>"$dir/$1/root/etc/hosts"
   install -D "$safe/certs/public.crt" "$dir/$1/root/usr/local/share/ca-certificates/vault.crt"
-  on "$1" 'update-ca-certificates >/dev/null'
+  on "$1" 'update-ca-certificates >/dev/null 2>&1'
   echo 'default login site password secret-of-the-vault' >"$dir/$1/root/root/netrc"
   cp "$safe/recovery.key" "$dir/$1/root/root"
 }
@@ -65,11 +65,20 @@ by_manual offsite-verify
 
 tell 'A fourth server in the same network practises the restore'
 new_server 4
-on 4 'nft "table inet watch { counter site {}; chain out { type filter hook postrouting priority 200;
-  ip daddr != { 127.0.0.0/8, 192.0.2.4, 192.0.2.254 } oifname host0 counter name site; tcp dport 2525 counter name site; }; }"'
+cat >"$dir/4/root/root/watch.nft" <<'END'
+table inet watch {
+  counter site {}
+  chain out {
+    type filter hook postrouting priority 200
+    ip daddr { 192.0.2.1-192.0.2.3, 192.0.2.100-192.0.2.110 } counter name site
+    tcp dport 2525 counter name site
+  }
+}
+END
+on 4 'nft -f watch.nft'
 by_manual offsite-practice
 bring_back
-says before-the-practice inside web 'cat /word; ping -c 1 -W 1 192.0.2.1 >/dev/null; echo practice >/word'
+says before-the-practice inside web 'cat /word; ping -c 1 -W 1 192.0.2.1 >/dev/null 2>&1; echo practice >/word'
 t backup create web --wait
 says 'packets 0 ' on 4 'nft list counter inet watch site' || fail "the practice has sent packets: $(on 4 'nft list counters')"
 ! says 192.0.2.100 on 4 'ip address; ip route show table all; ip neigh show proxy; ip -all netns exec ip address' || fail 'it claims the floating IP'

@@ -19,7 +19,7 @@ pub struct BucketArgs {
     /// File with the bucket's keys, as one line: default login ACCESS-KEY password SECRET-KEY
     #[arg(long, value_name = "@FILE")]
     pub keys: Option<String>,
-    /// The bucket's region [default: the one that the server names, else us-east-1]
+    /// The bucket's region; if the server names another, that one is used [default: us-east-1]
     #[arg(long)]
     pub region: Option<String>,
 }
