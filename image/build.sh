@@ -2,11 +2,12 @@
 # Builds the small bootable guest image that the demonstration and the tests run: BIOS boot, a Debian cloud kernel,
 # busybox, the QEMU guest agent; 96 MB of memory are enough. No root, no loop device.
 #
-#   image/build.sh [--director|--small] [--boot] [OUT.qcow2]      prints the path of the image on its last line
+#   image/build.sh [--director|--small|--keepalived] [--boot] [OUT.qcow2]      prints the path of the image on its last line
 #
 # --director makes the image of load balancers instead: the same with LVS, keepalived and the program of director/, and
 # without a shell or a page. That needs rustc.
 # --small makes the image that the packages bring: the same without /cgi-bin/sh, which gives root to whoever reaches port 80.
+# --keepalived makes the image of the tests with keepalived in it, which does not start by itself.
 # OUT defaults to guest.qcow2 (director.qcow2, small.qcow2) in the cache, ${XDG_CACHE_HOME:-$HOME/.cache}/trefoil/guest, where the
 # downloaded .deb files stay too. Nothing is built again while neither these sources nor the packages have changed.
 # --boot boots the result in QEMU and waits for its TREFOIL-READY line.
@@ -14,10 +15,11 @@ set -euo pipefail
 export PATH=$PATH:/usr/sbin:/sbin MTOOLS_SKIP_CHECK=1 LC_ALL=C
 here=$(cd "$(dirname "$0")" && pwd)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/trefoil/guest
-kind=guest; case ${1:-} in --director | --small) kind=${1#--}; shift ;; esac
+kind=guest; case ${1:-} in --director | --small | --keepalived) kind=${1#--}; shift ;; esac
 boot=no; [ "${1:-}" = --boot ] && { boot=yes; shift; }
 out=$(realpath -m "${1:-$cache/$kind.qcow2}")
-boot_mb=20 root_mb=24; [ $kind != director ] || root_mb=72 # What the kernel with its initrd, and the root file system, need, with some room.
+case $kind in director | keepalived) has_keepalived=yes ;; *) has_keepalived=no ;; esac
+boot_mb=20 root_mb=24; [ $has_keepalived = no ] || root_mb=72 # What the kernel with its initrd, and the root file system, need, with some room.
 
 say() { echo "guest image: $*" >&2; }
 die() { say "$*"; exit 1; }
@@ -51,7 +53,7 @@ if [ -z "$(deb 'qemu-guest-agent_*.deb')" ]; then
 fi
 kernel_deb=$(deb 'linux-image-*-cloud-amd64_*.deb') agent_deb=$(deb 'qemu-guest-agent_*.deb')
 # keepalived, ipvsadm and nft with all that they stand on, whatever this machine has installed.
-if [ $kind = director ] && [ -z "$(deb 'director/ipvsadm_*.deb')" ]; then
+if [ $has_keepalived = yes ] && [ -z "$(deb 'director/ipvsadm_*.deb')" ]; then
   say "downloading keepalived, nftables and their libraries"
   packages=$(apt-cache depends --recurse --no-recommends --no-suggests --no-conflicts --no-breaks --no-replaces --no-enhances \
     keepalived ipvsadm nftables | grep '^[a-z]' | sort -u)
@@ -68,16 +70,20 @@ key=$({ cd "$here" && find "${sources[@]}" -type f | sort | xargs sha256sum; sha
 made=$cache/$kind-$key.qcow2
 work=$(mktemp -d "$cache/work.XXXXXX"); trap 'rm -rf "$work"' EXIT
 
-# Puts LVS, keepalived, ipvsadm, nft and our program into the root file system.
+# Puts LVS and our program into the root file system.
 add_director() {
-  local all=$work/all todo found name lib
-  mkdir "$all"; for lib in "$cache"/deb/director/*.deb; do dpkg-deb -x "$lib" "$all"; done
   rm -r "$root/www"; cp -r "$here/director/." "$root/"; chmod 755 "$root/etc/director"
   copy_modules "$root/lib/mods" nfnetlink libcrc32c nf_defrag_ipv4 nf_defrag_ipv6 nf_conntrack ip_vs ip_vs_wlc nf_tables nf_nat \
     nft_chain_nat nft_masq nft_ct
   command -v rustc >/dev/null || die "rustc is missing: install Rust"
   rustc --edition 2024 -C opt-level=1 -C panic=abort -C strip=symbols -C target-feature=+crt-static \
     -o "$root/usr/sbin/director" "$here/../director/src/main.rs"
+}
+
+# Puts keepalived, ipvsadm and nft into the root file system.
+add_keepalived() {
+  local all=$work/all todo found name lib
+  mkdir "$all"; for lib in "$cache"/deb/director/*.deb; do dpkg-deb -x "$lib" "$all"; done
   [ -e "$all/usr/sbin/ipvsadm" ] || mv "$all/sbin/ipvsadm" "$all/usr/sbin/"
   todo="usr/sbin/keepalived usr/sbin/ipvsadm usr/sbin/nft" found=" "
   for lib in $todo; do install -m 755 "$all/$lib" "$root/$lib"; done
@@ -132,6 +138,7 @@ build() {
     mkdir -p "$root$(dirname "$l")"; cp -L "$l" "$root$l"
   done
   [ $kind != director ] || add_director
+  [ $has_keepalived = no ] || add_keepalived
   [ $kind != small ] || rm "$root/www/cgi-bin/sh"
   echo guest > "$root/etc/hostname"; echo 'root::0:0:root:/root:/bin/sh' > "$root/etc/passwd"
   echo 'root:x:0:' > "$root/etc/group"; echo '127.0.0.1 localhost' > "$root/etc/hosts"

@@ -88,7 +88,7 @@ pub const GROUPS: [Group; 7] = [
     },
     Group {
         heading: "Network",
-        commands: "network subnet route-table gateway floating-ip security-group lb target-group",
+        commands: "network subnet route-table gateway floating-ip virtual-ip security-group lb target-group",
         entries: &[
             &[("networks", "Networks"), ("subnets", "Subnets"), ("floating-ips", "Floating IPs")],
             &[("security-groups", "Security groups")],
@@ -134,7 +134,7 @@ pub const OF_VM: [Group; 6] = [
     verbs("Power", "start stop reboot suspend resume"),
     verbs("Hardware and guest", "resize hardware cloud-init user-data metadata set-password"),
     verbs("Disks", "add-disk grow-disk remove-disk move-disk disk-limit cdrom boot-order"),
-    verbs("Network", "security-groups add-nic remove-nic rate"),
+    verbs("Network", "security-groups add-nic remove-nic rate forward"),
     verbs("Placement and recovery", "migrate pin explain recovery recover delete-set-aside"),
 ];
 

@@ -77,6 +77,9 @@ pub enum Command {
     /// Addresses that make machines reachable from outside
     #[command(subcommand)]
     FloatingIp(networks::floating_ip::FloatingIpCommand),
+    /// Addresses that guests move among themselves
+    #[command(subcommand)]
+    VirtualIp(networks::virtual_ip::VirtualIpCommand),
     /// Outbound access of networks: hosts that route for them, internet gateways and NAT gateways
     #[command(subcommand)]
     Gateway(networks::gateway::GatewayCommand),
@@ -246,6 +249,7 @@ async fn dispatch(command: Command, global: &Global, format: Format) -> Result<(
         Command::ScalingGroup(command) => balancing::scaling_group::run(command, &context()?).await,
         Command::SecurityGroup(command) => networks::security_group::run(command, &context()?).await,
         Command::Gateway(command) => networks::gateway::run(command, &context()?).await,
+        Command::VirtualIp(command) => networks::virtual_ip::run(command, &context()?).await,
         Command::FloatingIp(command) => networks::floating_ip::run(command, &context()?).await,
         Command::Node(command) => quorum::node::run(command, &context()?.without_default_tenant()).await,
         Command::Flavor(command) => machines::flavor::run(command, &context()?).await,

@@ -32,6 +32,7 @@ mod action;
 use action::Action;
 
 mod access_keys;
+mod addressing;
 mod backup_browser;
 mod backups;
 mod balancers;

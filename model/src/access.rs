@@ -114,7 +114,7 @@ impl Command {
                 W::Create { outside: Outside::Bridge(_), .. } => Right::Operator,
                 W::Create { .. } | W::Delete { .. } => Right::Member,
                 W::CreateRouted { .. } | W::CreateDefault { .. } | W::DeleteEmpty { .. } => Right::Member,
-                W::Set { pool: None, router: None, .. } => Right::Member,
+                W::Set { pool: None, router: None, .. } | W::ChangeAddressing { .. } => Right::Member,
                 W::Set { .. } => Right::Operator,
             },
             Self::FloatingIp(command) => match command {

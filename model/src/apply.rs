@@ -197,6 +197,7 @@ impl State {
             C::CreateRouted { tenant, name, range } => self.create_routed_network(m, *tenant, name, *range),
             C::CreateDefault { tenant } => self.create_default_network(m, *tenant),
             C::DeleteEmpty { network } => self.delete_empty_network(m, *network),
+            C::ChangeAddressing { network, change } => self.change_addressing(m, *network, change),
             C::Set { network, mtu, pool, router } => self.set_network(m, *network, *mtu, *pool, *router),
         }
     }

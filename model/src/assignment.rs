@@ -265,6 +265,7 @@ pub struct DesiredNic {
     pub secondary: bool,
     pub rates: Rates,
     pub filter: crate::traffic::CardFilter,
+    pub routing: crate::routing::NicRouting,
 }
 
 impl State {
@@ -419,23 +420,19 @@ impl State {
             // still answers for its floating IP.
             for (number, nic) in vm.nics.iter().enumerate().filter(|_| own || vm.is_moving()) {
                 let floating = self.floating_ip_of(vm.id).filter(|_| own && number == 0).map(|row| row.ip);
-                let (hostname, lets_in) = (vm.name.clone(), self.lets_in_at(vm, nic));
-                let (mac, ip, allowed_ips) = (nic.mac, nic.ip, vec![nic.ip]);
-                let (arriving, secondary, rates) = (!own, number > 0, self.rates_of(nic));
-                let vips = self.desired_vips(vm.id, nic);
-                let filter = self.filter_at(vm, nic);
                 let desired = DesiredNic {
-                    mac,
-                    ip,
-                    allowed_ips,
-                    hostname,
+                    mac: nic.mac,
+                    ip: nic.ip,
+                    allowed_ips: iter::once(nic.ip).chain(self.virtual_ips_at(vm, nic).map(|row| row.ip)).collect(),
+                    hostname: vm.name.clone(),
                     floating,
-                    lets_in,
-                    vips,
-                    arriving,
-                    secondary,
-                    rates,
-                    filter,
+                    lets_in: self.lets_in_at(vm, nic),
+                    vips: self.desired_vips(vm.id, nic),
+                    arriving: !own,
+                    secondary: number > 0,
+                    rates: self.rates_of(nic),
+                    filter: self.filter_at(vm, nic),
+                    routing: self.routing_at(vm, nic),
                 };
                 nics.entry(nic.network).or_default().push(desired);
             }

@@ -138,6 +138,7 @@ impl Command {
             Self::Network(NetworkCommand::Set { .. })
             | Self::Balancer(BalancerCommand::Listen { protocol: Some(_), .. }) => level::TRAFFIC,
             Self::Labelled(it) if it.command.level() > level::BASIS => it.command.level(),
+            Self::Network(NetworkCommand::ChangeAddressing { .. }) => level::TUNNELS,
             Self::Host(HostCommand::Describe { survey, .. }) if survey.encryption.is_some() => level::TUNNELS,
             Self::Offsite(command) if command.is_of_restores_level() => level::RESTORES,
             Self::Volume(VolumeCommand::Revert { .. } | VolumeCommand::BackUp { full: true, .. }) => level::INCREMENTS,
@@ -316,6 +317,7 @@ impl Command {
             }
             Self::Offsite(crate::OffsiteCommand::Set { config }) => config.check(),
             Self::Alert(_) | Self::Upkeep(_) | Self::Offsite(_) => Ok(()),
+            Self::Network(NetworkCommand::ChangeAddressing { change, .. }) => change.check(),
             Self::Label(command) => command.check(),
             Self::Labelled(labelled) => labelled.check().and_then(|()| labelled.command.check()),
             Self::Image(ImageCommand::Create { name, .. }) => check::dotted("name", name),

@@ -267,7 +267,9 @@ impl State {
             let report = self.encryption_report(node.id);
             let why = match lag {
                 Lag::Fails => report.and_then(EncryptionReport::fault).unwrap_or_default(),
-                Lag::Away if stage >= Stage::Send => "is not up, and its guests may still send in clear".into(),
+                Lag::Away if stage.min(self.target_stage()) >= Stage::Send => {
+                    "is not up, and its guests may still send in clear".into()
+                }
                 Lag::Away => "is not up, and its guests may still run".into(),
                 Lag::Unanswered => {
                     let name = |ip: &IpAddr| {

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Capacity, Cidr, ControllerId, Digest, ImageId, NetworkId, NodeId, Noun, TenantId, Timestamp};
 
 pub use access_key::*;
+pub use addressing::*;
 pub use backup::{BackupOf, BackupOrigin, Consistency, CopyKind, Reverted, SpecNic};
 pub use balancer::*;
 pub use device_class::*;
@@ -64,6 +65,7 @@ pub use volume::{
 };
 
 mod access_key;
+mod addressing;
 mod backup;
 mod balancer;
 mod device_class;
@@ -390,6 +392,7 @@ pub struct Network {
     pub mtu: u32,
     pub range6: Option<Range6>,
     pub routed: Option<Routed>,
+    pub addressing: Addressing,
 }
 
 impl Network {

@@ -20,6 +20,9 @@ use crate::{
 
 pub use way_out::WayOut;
 
+pub use addressing::{Guest, NicRouting};
+
+mod addressing;
 mod subnets;
 mod way_out;
 

@@ -10,9 +10,11 @@ use crate::{
 pub use egress::CardFilter;
 pub use explain::{Caller, Explanation};
 
+mod addressing;
 mod egress;
 mod explain;
 mod listeners;
+mod own_balancer;
 mod source_ranges;
 mod verdict;
 
@@ -46,13 +48,22 @@ impl State {
         nic.rates.within(u32::try_from(self.setting(setting::NIC_RATE)).unwrap_or(0))
     }
 
-    /// Returns the inbound rules of the VM's first card, which has its floating IP.
+    /// Returns the inbound rules of the VM's first card, which has its floating IP. No holder of a virtual IP calls by that way.
     pub fn lets_in(&self, vm: &Vm) -> Vec<Rule> {
-        vm.nics.first().map(|nic| self.lets_in_at(vm, nic)).unwrap_or_default()
+        vm.nics.first().map(|nic| self.configured_rules(vm, nic)).unwrap_or_default()
     }
 
-    /// Returns a card's inbound rules, from the VM's security groups and the load balancers of that network, sorted.
+    /// Returns all inbound rules of a card.
     pub(crate) fn lets_in_at(&self, vm: &Vm, nic: &Nic) -> Vec<Rule> {
+        let mut rules = self.configured_rules(vm, nic);
+        rules.extend(self.vrrp_rules(vm, nic));
+        rules.sort_unstable();
+        rules.dedup();
+        rules
+    }
+
+    /// Returns a card's inbound rules from the VM's security groups and the load balancers of that network, sorted.
+    fn configured_rules(&self, vm: &Vm, nic: &Nic) -> Vec<Rule> {
         let mut rules: Vec<Rule> = self.groups_of(vm).flat_map(|group| &group.rules).copied().collect();
         rules.retain(|rule| !self.is_for_another_card(vm, nic, rule.from));
         let balancers = self.balancers_of(vm.id).filter(|balancer| balancer.network == nic.network);
@@ -116,6 +127,7 @@ impl State {
                 }
             }
         }
+        self.add_virtual_members(network, &mut named);
         named
     }
 

@@ -8,6 +8,7 @@ use model::{
 };
 
 mod accounts;
+mod addressing;
 mod apart;
 mod applied;
 mod balancers;
@@ -19,6 +20,7 @@ mod ceph_disks;
 mod chains;
 mod deadlines;
 mod drills;
+mod encryption;
 mod everyday;
 mod floating;
 mod forecasts;

@@ -320,8 +320,7 @@ pub async fn run_in(
     });
     parts.spawn(remember(dir, heard.beat_targets.subscribe(), heard.beat_key.subscribe()));
     parts.spawn(crate::survey::keep(host.clone(), outbox.clone()));
-    parts.spawn(crate::survey::keep_encryption(host.clone(), outbox.clone()));
-    parts.spawn(crate::survey::try_paths(host.clone(), outbox.clone(), assigned.clone()));
+    parts.spawn(crate::survey::keep_networks(host.clone(), outbox.clone(), assigned.clone()));
     parts.spawn(sample_node(host.clone(), outbox));
     let is_real = matches!(config.hypervisor, HypervisorChoice::Libvirt { .. });
     parts.spawn(crate::stats::keep(host.clone(), assigned.clone(), is_real));

@@ -41,12 +41,16 @@ pub async fn keep(host: Arc<Host>, outbox: Arc<Outbox>) -> Result<()> {
     }
 }
 
-/// Tries the paths of the host's networks for as long as it is polled.
-pub async fn try_paths(
+/// Tries the paths of the host's networks, and keeps their tunnels encrypted, for as long as it is polled.
+pub async fn keep_networks(
     host: Arc<Host>,
     outbox: Arc<Outbox>,
     assigned: watch::Receiver<Option<Arc<Assignment>>>,
 ) -> Result<()> {
+    tokio::try_join!(try_paths(&host, &outbox, assigned), keep_encryption(&host, &outbox)).map(drop)
+}
+
+async fn try_paths(host: &Host, outbox: &Outbox, assigned: watch::Receiver<Option<Arc<Assignment>>>) -> Result<()> {
     loop {
         sleep(PATHS_PERIOD).await;
         let Some(assignment) = assigned.borrow().clone() else { continue };
@@ -60,8 +64,7 @@ pub async fn try_paths(
     }
 }
 
-/// Keeps the tunnels encrypted as the assignment says, for as long as it is polled.
-pub async fn keep_encryption(host: Arc<Host>, outbox: Arc<Outbox>) -> Result<()> {
+async fn keep_encryption(host: &Host, outbox: &Outbox) -> Result<()> {
     loop {
         outbox.encryption(host.network.reconcile_encryption().await?);
     }

@@ -25,7 +25,7 @@ pub(crate) const ACTIONS: &[Action] = actions! {
     MonitorInstances => monitor, "Only stored.";
     UnmonitorInstances => unmonitor, "Only stored.";
     DescribeInstanceAttribute => describe_attribute, "`userData` needs a key that may make changes.";
-    ModifyInstanceAttribute => modify_attribute, "With new user data, cloud-init sets the guest up again at its next start. Refused: `SourceDestCheck=false` and SR-IOV.";
+    ModifyInstanceAttribute => modify_attribute, "With new user data, cloud-init sets the guest up again at its next start. `SourceDestCheck=false` is `vm forward 0.0.0.0/0`. Refused: SR-IOV.";
     ModifyInstanceMetadataOptions => modify_metadata, "No IPv6 endpoint.";
     DescribeInstanceCreditSpecifications => describe_credits, "";
     ModifyInstanceCreditSpecification => modify_credits, "Only stored: no instance is throttled.";

@@ -11,7 +11,7 @@ use crate::prelude::*;
 
 pub(crate) const ACTIONS: &[Action] = actions! {
     DescribeNetworkInterfaces => describe, "Only those of instances: load balancers and NAT gateways show none.";
-    ModifyNetworkInterfaceAttribute => modify, "Groups are set for the whole instance. The description is only stored. Refused: `SourceDestCheck=false`, and an interface that outlives its instance.";
+    ModifyNetworkInterfaceAttribute => modify, "Groups are set for the whole instance. The description is only stored. `SourceDestCheck=false` is `vm forward 0.0.0.0/0`. Refused: an interface that outlives its instance.";
 };
 
 pub(crate) const INTERFACE: Kind =
@@ -96,7 +96,7 @@ pub(super) fn cards(cx: &Call, vm: &proto::Vm) -> Vec<Value> {
             "Ipv6Addresses": Vec::from_iter(ip6),
             "Association": association,
             "Groups": groups(cx, vm),
-            "SourceDestCheck": true,
+            "SourceDestCheck": nic.forwards.is_empty(),
             "Attachment": attachment(cx, vm, nic, card.slot),
             "Operator": { "Managed": false },
             "_Tags": tags::list(&vm.labels.part(&part(card.slot))),
@@ -166,16 +166,33 @@ async fn modify(cx: &Call) -> Answer {
         return set_groups(cx, &vm).await;
     }
     if let Some(text) = cx.text_or_empty("Description.Value") {
-        let request = Edits::default().on(vm.id, &part(slot)).hidden(DESCRIPTION, text).request(&cx.tenant());
+        let request = Edits::default().on(vm.id.clone(), &part(slot)).hidden(DESCRIPTION, text).request(&cx.tenant());
         cx.change(calls::ChangeLabels, request).await?;
     }
-    cx.only("SourceDestCheck.Value", "true")?;
+    if let Some(value) = cx.choice("SourceDestCheck.Value", "true|false")? {
+        set_source_check(cx, &vm, slot, value == "true").await?;
+    }
     cx.only("EnablePrimaryIpv6", "false")?;
     cx.only("Attachment.DeleteOnTermination", "true")?;
     match cx.text("Attachment.AttachmentId") {
         Some(given) if given != cx.numbered(&ATTACHMENT, number(&native, slot)) => Err(ATTACHMENT.not_found(&given)),
         _ => Ok(json!({})),
     }
+}
+
+/// Without the check, a card may send from all addresses outside its VPC.
+pub(super) async fn set_source_check(cx: &Call, vm: &proto::Vm, slot: u32, is_on: bool) -> Answer {
+    let more = details(vm);
+    for (nic, card) in vm.nics.iter().zip(&more.cards).filter(|(_, card)| card.slot == slot) {
+        let (add, remove) =
+            if is_on { (Vec::new(), nic.forwards.clone()) } else { (vec!["0.0.0.0/0".into()], Vec::new()) };
+        if !(add.is_empty() && remove.is_empty()) {
+            let (tenant, vm, network) = (cx.tenant(), vm.id.clone(), card.network_id.clone());
+            cx.change(calls::SetVmForwarding, proto::SetVmForwardingRequest { tenant, vm, network, add, remove })
+                .await?;
+        }
+    }
+    Ok(json!({}))
 }
 
 /// Takes `Groups`, and gives them to an instance.

@@ -7,3 +7,4 @@ pub mod network;
 pub mod route_table;
 pub mod security_group;
 pub mod subnet;
+pub mod virtual_ip;

@@ -43,6 +43,7 @@ pub(super) async fn networks(visit: &Visit<'_>) -> Result<Page, ApiError> {
         (table("networks", &["Name", "Range", "Way out", "Addresses", "Health", "Actions"], rows))
         (pager(visit, &next))
         p { a href=(visit.link("/networks/explain")) { "Find out whether traffic reaches a machine" } }
+        (super::addressing::of_networks(visit, &networks))
         (outbound(visit, &gateways, &networks))
     };
     Ok(Page::new("Networks", body).watching("network").command("network list"))

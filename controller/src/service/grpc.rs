@@ -15,7 +15,7 @@ use super::{
     balancing::{balancer, launch_template, scaling_group, target_group},
     call::Call,
     machines::{cdrom, device_class, disk, hardware, launch, nic, vm},
-    networks::{floating, gateway, network, route_table, security, subnet},
+    networks::{addressing, floating, gateway, network, route_table, security, subnet},
     quorum::{node, node_run, operator, receiver, silence},
     storage::{image, offsite, pool, snapshot, volume},
     tenants::{access_key, bill, invoice, key_pair, label, parameter, ssh_key, tenant, user},
@@ -196,6 +196,12 @@ calls! { |it, call|
     ListNetworks => it.network_list(call).await;
     GetNetwork => it.one_of(call, view::network).await;
     SetNetwork => it.changed(call, network::set, view::network).await;
+    CreateVirtualIp => it.changed(call, addressing::create, view::network).await;
+    SetVirtualIp => it.changed(call, addressing::set, view::network).await;
+    DeleteVirtualIp => it.do_change(call, addressing::delete).await;
+    AddNetworkRoute => it.changed(call, addressing::add_route, view::network).await;
+    RemoveNetworkRoute => it.changed(call, addressing::remove_route, view::network).await;
+    SetVmForwarding => it.change_vm(call, addressing::forward).await;
     DeleteNetwork => it.do_change(call, network::delete).await;
     CreateRoutedNetwork => it.changed(call, network::create_routed, view::network).await;
     CreateDefaultNetwork => it.changed(call, network::create_default, view::network).await;

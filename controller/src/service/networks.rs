@@ -1,5 +1,6 @@
 //! Networks, their addresses, routes and rules.
 
+pub(super) mod addressing;
 mod behind;
 pub(super) mod floating;
 pub(super) mod gateway;

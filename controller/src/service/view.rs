@@ -127,6 +127,7 @@ fn opens_ssh(state: &State, vm: &Vm) -> String {
 }
 
 pub(crate) fn network(state: &State, network: &Network) -> proto::Network {
+    let (virtual_ips, routes) = super::networks::addressing::view(state, network);
     proto::Network {
         revision: state.revision(network),
         labels: super::tenants::label::view(state, network),
@@ -138,7 +139,9 @@ pub(crate) fn network(state: &State, network: &Network) -> proto::Network {
         range6: network.range6.map(|range| range.to_string()).unwrap_or_default(),
         mtu: network.mtu,
         health: health(health::of_network(state, network)),
-        addresses_used: u32::try_from(state.addresses_used(network.id)).unwrap_or(u32::MAX),
+        addresses_used: u32::try_from(state.addresses_used(network.id) + virtual_ips.len()).unwrap_or(u32::MAX),
+        virtual_ips,
+        routes,
         addresses_total: network.address_count(),
         isolated: network.outside == Outside::Isolated,
         routed: network.routed.is_some(),

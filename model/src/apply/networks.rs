@@ -1,5 +1,6 @@
 //! Networks, their addresses, routes and rules.
 
+mod addressing;
 pub(super) mod floating;
 pub(super) mod gateway;
 pub(super) mod internet_gateway;

@@ -9,11 +9,12 @@ use crate::{Balancer, NetworkId, State};
 const MOST_NAMES: usize = 4096;
 
 impl State {
-    /// Iterates over the VMs of a network, with their names, in order of address.
+    /// Iterates over the VMs of a network, with their names, in order of address. Its virtual IPs follow.
     pub(crate) fn names_in(&self, network: NetworkId) -> impl Iterator<Item = (Ipv4Addr, &str)> {
         let held = self.index.addresses.get(&network).into_iter().flatten();
         let named = held.filter_map(|(ip, vm)| Some(((*ip).into(), self.vms().get(vm).filter(|vm| !vm.ghost)?)));
-        named.take(MOST_NAMES).flat_map(|(ip, vm)| self.names_at(ip, vm).map(move |name| (ip, name)))
+        let of_vms = named.take(MOST_NAMES).flat_map(|(ip, vm)| self.names_at(ip, vm).map(move |name| (ip, name)));
+        of_vms.chain(self.virtual_ips_in(network).iter().map(|row| (row.ip, row.name.as_str())))
     }
 
     /// Returns a hash that changes when `names_in` does. It looks only at directors, whose names depend on other rows.
@@ -31,6 +32,7 @@ impl State {
                 }
             }
         }
-        delta::hash((self.index.names_hash.get(&network), of_directors))
+        let virtual_ips: Vec<_> = self.virtual_ips_in(network).iter().map(|row| (row.ip, &row.name)).collect();
+        delta::hash((self.index.names_hash.get(&network), of_directors, virtual_ips))
     }
 }

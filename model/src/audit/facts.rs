@@ -123,6 +123,21 @@ pub(super) fn of_network(state: &State, network: &Network) -> Facts {
         facts.extend(bridge.map(|it| ("pool", format!("{}-{}", it.pool.0, it.pool.1))));
         facts.extend(bridge.and_then(|it| it.router).map(|ip| ("router", ip.to_string())));
     }
+    let crate::Addressing { virtual_ips, forwards, routes } = &network.addressing;
+    for it in virtual_ips {
+        facts.push(("virtual IPs", format!("{} {}", it.name, it.ip)));
+        facts.extend(
+            it.holders
+                .iter()
+                .map(|holder| ("holders", format!("{}: {}", it.name, state.holder_text(network, *holder)))),
+        );
+    }
+    for (vm, ranges) in forwards {
+        facts.extend(ranges.iter().map(|range| ("forwarding", format!("{}: {range}", name_of::<Vm>(state, vm)))));
+    }
+    facts.extend(
+        routes.iter().map(|(range, via)| ("routes", format!("{range} via {}", state.next_hop_text(network, *via)))),
+    );
     facts
 }
 

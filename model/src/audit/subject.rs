@@ -115,6 +115,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Network(W::Create { tenant, name, .. }) => ("network create", see.made(*tenant, name, of_network)),
         Of::Network(W::Delete { network }) => ("network delete", see.row(network, of_network)),
         Of::Network(W::Set { network, .. }) => ("network set", see.row(network, of_network)),
+        Of::Network(W::ChangeAddressing { network, change }) => (change.action(), see.row(network, of_network)),
         Of::FloatingIp(F::Create { tenant, .. }) => ("floating-ip create", see.made(*tenant, "", of_address)),
         Of::FloatingIp(F::Set { floating_ip, .. }) => ("floating-ip set", see.row(floating_ip, of_address)),
         Of::FloatingIp(F::Delete { floating_ip }) => ("floating-ip delete", see.row(floating_ip, of_address)),

@@ -41,6 +41,11 @@ pub enum NetworkCommand {
         pool: Option<(Ipv4Addr, Ipv4Addr)>,
         router: Option<Option<Ipv4Addr>>,
     },
+    /// Change its virtual IPs, the ranges that its VMs forward, or its routes.
+    ChangeAddressing {
+        network: NetworkId,
+        change: crate::AddressingChange,
+    },
 }
 
 /// Floating IPs.

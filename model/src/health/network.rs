@@ -11,7 +11,7 @@ pub fn answering(state: &State, owner: Option<Placement>) -> Option<&Node> {
 pub fn of_network(state: &State, network: &Network) -> Health {
     let total = u64::from(network.address_count());
     let mut health = Health::default();
-    if state.addresses_used(network.id) as u64 >= total {
+    if (state.addresses_used(network.id) + network.addressing.virtual_ips.len()) as u64 >= total {
         health = Health::new(Grade::Degraded, format!("all its {total} addresses are in use"))
             .remedy("Delete a machine, or use another network.");
     }

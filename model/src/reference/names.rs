@@ -2,7 +2,7 @@
 //!
 //! | what is shared | by |
 //! | --- | --- |
-//! | `NAME.NETWORK.internal`, and the target of a floating IP | machines and load balancers |
+//! | `NAME.NETWORK.internal`, and the target of a floating IP | machines, load balancers and virtual IPs |
 //! | the name of an image | images, copies of disks that are being made, and uploads; but snapshots of different machines do not clash |
 //! | an outside address | floating IPs and provider networks |
 
@@ -57,8 +57,11 @@ impl State {
         }
     }
 
-    /// Refuses a machine's name that a load balancer answers to.
+    /// Refuses a machine's name that a load balancer or a virtual IP answers to.
     pub(crate) fn is_no_balancer(&self, tenant: TenantId, name: &str) -> Result<(), Rejection> {
+        if self.virtual_ips_of(tenant).any(|(_, row)| row.name == name) {
+            return Err(Rejection::InUse { noun: Noun::Address, name: name.into(), by: "it is a virtual IP".into() });
+        }
         self.balancer_called(tenant, name).map_or(Ok(()), |row| exists(Noun::Balancer, &row.name))
     }
 

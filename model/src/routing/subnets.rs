@@ -98,9 +98,11 @@ impl State {
         held.into_iter().flatten().map(|(ip, vm)| (Ipv4Addr::from(*ip), *vm))
     }
 
-    /// Returns the subnet's addresses that NAT gateways keep.
+    /// Returns the subnet's addresses that NAT gateways and virtual IPs keep.
     fn kept_in(&self, subnet: &Subnet) -> BTreeSet<Ipv4Addr> {
-        self.nat_gateways_in(subnet.network).filter(|row| row.subnet == subnet.id).map(|row| row.ip).collect()
+        let gateways = self.nat_gateways_in(subnet.network).filter(|row| row.subnet == subnet.id).map(|row| row.ip);
+        let virtual_ips = self.virtual_ips_in(subnet.network).iter().map(|row| row.ip);
+        gateways.chain(virtual_ips.filter(|ip| subnet.range.contains(*ip))).collect()
     }
 
     fn unused_in(&self, subnet: &Subnet) -> impl Iterator<Item = Ipv4Addr> + use<'_> {

@@ -45,6 +45,7 @@ impl State {
             let partners = partners.map(|nic| Sender::Range { first: nic.ip, prefix: 32 });
             rules.extend(partners.map(|from| Rule { traffic: Traffic::All, from }));
         }
+        rules.extend(self.vrrp_rules_out(vm, nic));
         rules.sort_unstable();
         rules.dedup();
         Some(rules)

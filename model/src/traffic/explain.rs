@@ -8,7 +8,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-use super::{egress::Receiver, verdict::Source};
+use super::{egress::Receiver, own_balancer::calls_its_own, verdict::Source};
 use crate::{Balancer, Forwarding, Network, Nic, NodeId, Outside, State, Traffic, Vm, setting::TUNNEL_PORTS};
 
 /// The source of traffic to a VM.
@@ -76,7 +76,8 @@ impl State {
             _ => !to.nics.first().is_some_and(|nic| is_public(&nic)),
         };
         let floating = floats.then(|| self.explain_traffic_at_floating_ip(caller, to, traffic));
-        Explanation::best(public.into_iter().map(at_card).chain(floating), &to.name)
+        let routed = to.nics.iter().filter_map(|nic| self.arrival_through_guest(caller, to, nic, traffic));
+        Explanation::best(routed.chain(public.into_iter().map(at_card)).chain(floating), &to.name)
     }
 
     /// Explains whether this traffic reaches the VM at the address of this card.
@@ -85,9 +86,12 @@ impl State {
         self.if_sent(told, self.identify(caller, to), to, (nic.ip, Some(nic)), traffic)
     }
 
-    fn arrival_at_card(&self, caller: Caller, to: &Vm, nic: &Nic, traffic: Traffic) -> Explanation {
+    pub(super) fn arrival_at_card(&self, caller: Caller, to: &Vm, nic: &Nic, traffic: Traffic) -> Explanation {
         let Some(network) = self.network_of(nic) else { return Explanation::best([], &to.name) };
         let caller = self.identify(caller, to);
+        if let Some(told) = self.arrival_through_guest(caller, to, nic, traffic) {
+            return told;
+        }
         let source = match caller {
             Caller::Vm(vm) if vm.id == to.id => return Explanation::yes(format!("'{}' calls itself", to.name)),
             Caller::Vm(vm) => match self.way(vm, nic.ip, Some(network)) {
@@ -265,7 +269,7 @@ impl State {
     }
 
     /// Replaces an address by the VM that has it: in a network of `to`, or else in another network of its tenant.
-    fn identify<'a>(&'a self, caller: Caller<'a>, to: &Vm) -> Caller<'a> {
+    pub(super) fn identify<'a>(&'a self, caller: Caller<'a>, to: &Vm) -> Caller<'a> {
         let Caller::Outside(ip) = caller else { return caller };
         // This address means anybody. Each reply with a machine asks for it, so it must not search the tenant's networks.
         if ip.is_unspecified() {
@@ -289,7 +293,7 @@ impl State {
     }
 
     /// Returns whether the caller is in the network of this card of `to`.
-    fn is_neighbour(&self, caller: Caller, to: &Vm, nic: &Nic) -> bool {
+    pub(super) fn is_neighbour(&self, caller: Caller, to: &Vm, nic: &Nic) -> bool {
         self.network_of(nic).is_some_and(|network| match caller {
             Caller::Vm(vm) => vm.nics.iter().any(|own| own.network == nic.network),
             Caller::Outside(ip) => network.range.contains(ip),
@@ -301,6 +305,9 @@ impl State {
     /// Returns the way by which the VM sends to an address: a card whose range has it, or else the first card's default route. Among
     /// equal ranges, the card in `meant` counts.
     fn way<'a>(&'a self, vm: &'a Vm, to: Ipv4Addr, meant: Option<&Network>) -> Way<'a> {
+        if let Some((nic, network)) = self.route_to(vm, to).and_then(|(nic, ..)| Some((nic, self.network_of(nic)?))) {
+            return Way::Card(nic, network);
+        }
         let mut cards = vm.nics.iter().filter_map(|nic| Some((nic, self.network_of(nic)?)));
         let near = cards.clone().filter(|(_, network)| network.range.contains(to));
         let is_other = |network: &Network| meant.is_none_or(|meant| meant.id != network.id);
@@ -331,6 +338,10 @@ impl State {
             Way::Card(nic, network) if network.outside.bridge().is_some() => {
                 Ok(self.card_as_source(nic, nic.ip.into()))
             }
+            Way::Card(_, network) if !network.range.contains(to) => Err(format!(
+                "a route of network '{}' leads what '{}' sends to {to} to a machine",
+                network.name, vm.name
+            )),
             Way::Card(_, network) => Err(format!("'{}' looks for {to} in its own network '{}'", vm.name, network.name)),
             Way::Nat(_) if (first..=last).any(|port| u16::try_from(port).is_ok_and(|port| has_udp(traffic, port))) => {
                 Err(format!("udp/{first}-{last} is for the hosts' tunnels, and does not leave a network"))
@@ -364,7 +375,7 @@ impl State {
     }
 
     /// Applies what holds at every card, and then its rules. `crosses`: the packet comes from another host or from the wire.
-    fn at_card(&self, to: &Vm, nic: &Nic, traffic: Traffic, source: &Source, crosses: bool) -> Explanation {
+    pub(super) fn at_card(&self, to: &Vm, nic: &Nic, traffic: Traffic, source: &Source, crosses: bool) -> Explanation {
         let is_reply = |port: u16| port == 68 || (port == 546 && source.first.is_ipv6());
         let crosses = crosses && self.knows_addresses(nic.network);
         let is_kept = |port: &u16| has_udp(traffic, *port) && (crosses || (source.is_guest && is_reply(*port)));
@@ -373,6 +384,11 @@ impl State {
         }
         if let Some(from) = source.known_ipv4() {
             let name = &to.name;
+            if let Some((_, range, _)) = self.route_to(to, from).filter(|_| !source.is_guest) {
+                return Explanation::never(format!(
+                    "'{name}' would reply by its route to {range}, which leads to a machine"
+                ));
+            }
             match self.way(to, from, self.network_of(nic)) {
                 Way::Card(back, _) | Way::Nat(back) if back.network == nic.network => {}
                 Way::None => return Explanation::never(format!("'{name}' has no route back to the caller")),
@@ -444,20 +460,6 @@ impl State {
                 to.name
             )),
         }
-    }
-}
-
-/// Explains a server's call to the VIP of its own load balancer. `told` is the answer for its director's own address.
-fn calls_its_own(row: &Balancer, server: &Vm, (director, nic): (&Vm, &Nic), told: Explanation) -> Explanation {
-    let (name, other) = (&server.name, format!("it reaches all servers at '{}' ({})", director.name, nic.ip));
-    let drains = row.servers.get(&server.id).is_some_and(|server| server.leaves_at.is_some());
-    match row.listener.forwarding {
-        Forwarding::Direct => Explanation::yes(format!("'{name}' has the address {} too, and answers itself", row.vip)),
-        Forwarding::Host if told.reaches && !drains => Explanation::never(format!(
-            "'{name}' serves load balancer '{}', and gets no answer whenever it is chosen for its own call; {other}",
-            row.name
-        )),
-        Forwarding::Host | Forwarding::Nat => told,
     }
 }
 

@@ -78,6 +78,9 @@ impl State {
                 to.name
             ));
         }
+        if self.vrrp_rules(to, nic).iter().any(|rule| lets_in(&rule)) {
+            return Explanation::yes(format!("'{}' lets in VRRP from the other holders of its virtual IP", to.name));
+        }
         if let Some(refusal) = self.outside_source_ranges(to, traffic) {
             return refusal;
         }

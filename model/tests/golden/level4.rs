@@ -34,6 +34,10 @@ pub fn entries() -> Vec<Entry> {
             url: name(),
             news: OffsiteNews::Usage(OffsiteUsage { at: Timestamp(1), bytes: 2, versions: 3 }),
         }),
+        Command::Network(NetworkCommand::ChangeAddressing {
+            network: NetworkId(1),
+            change: AddressingChange::CreateVirtualIp { name: name(), ip: None, holders: vec![Holder::Vm(VmId(1))] },
+        }),
         Command::Volume(VolumeCommand::Rename { volume: VolumeId(1), name: name() }),
         Command::Upkeep(UpkeepCommand::NoteCeph {
             pool: StoragePoolId(1),

@@ -197,6 +197,7 @@ pub fn name(command: &Command) -> &'static str {
         Command::Network(W::CreateDefault { .. }) => "network.create-default",
         Command::Network(W::DeleteEmpty { .. }) => "network.delete-empty",
         Command::Network(W::Set { .. }) => "network.set",
+        Command::Network(W::ChangeAddressing { .. }) => "network.change-addressing",
         Command::FloatingIp(F::Replace { .. }) => "floating-ip.replace",
         Command::FloatingIp(F::Detach { .. }) => "floating-ip.detach",
         Command::FloatingIp(F::DeleteUnused { .. }) => "floating-ip.delete-unused",

@@ -29,6 +29,7 @@ pub fn desired(id: u32, lasts: &[u8], peers: &[IpAddr]) -> DesiredNetwork {
         secondary: false,
         rates: Default::default(),
         filter: Default::default(),
+        routing: Default::default(),
     };
     DesiredNetwork {
         network: NetworkId(id.into()),

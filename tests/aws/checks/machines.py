@@ -127,8 +127,11 @@ def attributes(one):
     assert (options["HttpEndpoint"], options["HttpTokens"], options["HttpPutResponseHopLimit"]) == ("disabled", "optional", 2)
     ec2.modify_instance_metadata_options(InstanceId=one, HttpTokens="required", HttpPutResponseHopLimit=3)
     assert trefoil("vm", "metadata", one)["details"]["metadata"] == {"off": True, "tokens_optional": False, "hop_limit": 3}
-    with refused("UnsupportedOperation"):
-        ec2.modify_instance_attribute(InstanceId=one, SourceDestCheck={"Value": False})
+    for is_checked, ranges in [(False, ["0.0.0.0/0"]), (True, [])]:
+        ec2.modify_instance_attribute(InstanceId=one, SourceDestCheck={"Value": is_checked})
+        found = ec2.describe_instance_attribute(InstanceId=one, Attribute="sourceDestCheck")
+        assert found["SourceDestCheck"]["Value"] == is_checked
+        assert trefoil("vm", "show", one)["nics"][0]["forwards"] == ranges
     with refused("InvalidParameterCombination"):
         ec2.modify_instance_attribute(InstanceId=one, EbsOptimized={"Value": True}, DisableApiTermination={"Value": False})
     for change in [{"InstanceType": {"Value": LARGER_TYPE}}, {"UserData": {"Value": b"new"}}]:

@@ -91,6 +91,11 @@ pub fn lines() -> Vec<Line> {
             "0 connections, and an open one goes on; an alert with both hosts within a minute",
             booted::applied::firewall_and_tunnels()
         ),
+        line!(
+            "keepalived in two guests loses its master 20 times, and 20 times without any controller",
+            "the virtual IP answers within VRRP's time plus 1 s",
+            booted::virtual_ips::keepalived()
+        ),
         line!("A guest's card is limited to 8 Mbit/s while it runs", "TCP has 5 to 10, each way", booted::rates()),
         line!(
             "100 DHCP clients in namespaces and 8 guests ask at once",

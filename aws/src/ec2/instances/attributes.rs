@@ -17,9 +17,9 @@ const DESCRIBED: &str = "instanceType, userData, disableApiTermination, groupSet
     enclaveOptions, productCodes, kernel or ramdisk";
 
 /// The attributes that have one value for all instances, with the member that holds it.
-const FIXED: [(&str, &str, &str); 3] =
-    [("SourceDestCheck", "Value", "true"), ("EnaSupport", "Value", "true"), ("EnclaveOptions", "Enabled", "false")];
-const CHANGEABLE: [&str; 8] = [
+const FIXED: [(&str, &str, &str); 2] = [("EnaSupport", "Value", "true"), ("EnclaveOptions", "Enabled", "false")];
+const CHANGEABLE: [&str; 9] = [
+    "SourceDestCheck",
     "InstanceType",
     "UserData",
     "DisableApiTermination",
@@ -41,7 +41,9 @@ pub(super) async fn describe_attribute(cx: &Call) -> Answer {
         "blockDeviceMapping" => ("BlockDeviceMappings", described::block_devices(cx, &vm).into()),
         "rootDeviceName" => ("RootDeviceName", value(volumes::ROOT_DEVICE.into())),
         "ebsOptimized" => ("EbsOptimized", value(stored_flag(&vm, EBS_OPTIMIZED).into())),
-        "sourceDestCheck" => ("SourceDestCheck", value(true.into())),
+        "sourceDestCheck" => {
+            ("SourceDestCheck", value(vm.nics.first().is_none_or(|nic| nic.forwards.is_empty()).into()))
+        }
         "instanceInitiatedShutdownBehavior" => (
             "InstanceInitiatedShutdownBehavior",
             value(if stored_flag(&vm, ENDS_WITH_SHUTDOWN) { "terminate" } else { "stop" }.into()),
@@ -102,6 +104,7 @@ pub(super) async fn modify_attribute(cx: &Call) -> Answer {
             let request = proto::SetVmRequest { tenant, vm: id, protected: Some(flag()?), ..Default::default() };
             cx.change(calls::SetVm, request).await
         }
+        "SourceDestCheck" => return interfaces::set_source_check(cx, &vm, 0, flag()?).await,
         "Groups" => return interfaces::set_groups(cx, &vm).await,
         "BlockDeviceMappings" => return set_deletions(cx, &vm).await,
         "EbsOptimized" => return store(cx, &[vm], EBS_OPTIMIZED, flag()?).await,
@@ -122,6 +125,7 @@ pub(super) async fn modify_attribute(cx: &Call) -> Answer {
 fn attribute_params(cx: &Call) -> Result<Params> {
     let Some(attribute) = cx.text("Attribute") else { return Ok(Params::clone(cx)) };
     let scalars = [
+        "SourceDestCheck",
         "InstanceType",
         "UserData",
         "DisableApiTermination",

@@ -191,6 +191,11 @@ pub enum VmCommand {
     /// Limits the bandwidth of a machine's network card, in and out; takes effect at once
     #[command(after_help = "Example:\n  trefoil vm rate web --out 100M")]
     Rate(nic::RateArgs),
+    /// Lets a machine send from further ranges, as a router or a VPN gateway does; on a provider network for operators
+    #[command(
+        after_help = "Examples:\n  trefoil vm forward vpn 192.168.0.0/16\n  trefoil vm forward vpn 192.168.0.0/16 --remove"
+    )]
+    Forward(nic::ForwardArgs),
     /// Limits the operations and the bytes a second of a machine's disks; takes effect at once
     ///
     /// A limit that is left out stays. A stricter one of the flavor, of the cloud's settings or of an operator stays in force.
@@ -378,6 +383,7 @@ pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> 
             recover(target.vm, from_image, &set_aside, &wait, context).await
         }
         VmCommand::Rate(args) => nic::rate(args, context).await,
+        VmCommand::Forward(args) => nic::forward(args, context).await,
         VmCommand::DiskLimit(args) => hardware::limit(args, context).await,
         VmCommand::Pin { target, off } => {
             let body = api::proto::PinVmRequest { tenant: context.tenant.clone(), vm: target.vm, pinned: Some(!off) };

@@ -4,8 +4,8 @@ use api::{
     error::ApiError,
     labels::Labeled,
     proto::{
-        CreateNetworkRequest, CreateRoutedNetworkRequest, ExplainTrafficRequest, HostBridge, ListVmsRequest, Network,
-        SetNetworkRequest, TenantRef,
+        AddNetworkRouteRequest, CreateNetworkRequest, CreateRoutedNetworkRequest, ExplainTrafficRequest, HostBridge,
+        ListVmsRequest, Network, RemoveNetworkRouteRequest, SetNetworkRequest, TenantRef,
     },
 };
 use clap::{Subcommand, builder::NonEmptyStringValueParser};
@@ -83,13 +83,29 @@ pub enum NetworkCommand {
         #[arg(long, value_name = "ADDRESS", group = "change", value_parser = NonEmptyStringValueParser::new())]
         router: Option<String>,
     },
+    /// Leads a range to a machine that routes; guests learn it when they renew their DHCP lease
+    #[command(after_help = "Examples:\n  trefoil network route blue 192.168.0.0/16 --via vpn\n  \
+                            trefoil network route blue 192.168.0.0/16 --remove")]
+    Route {
+        /// Name or id
+        network: String,
+        /// Destination: an IPv4 range
+        #[arg(value_name = "CIDR")]
+        range: String,
+        /// Next hop: a machine or a virtual IP of the network
+        #[arg(long, value_name = "NAME", required_unless_present = "remove")]
+        via: Option<String>,
+        /// Remove the route instead
+        #[arg(long, conflicts_with = "via")]
+        remove: bool,
+    },
     /// Says whether traffic reaches a machine, and why
     #[command(after_help = "Examples:\n  trefoil network explain web --to db --port 5432\n  \
                             trefoil network explain 198.51.100.7 --to web --port 443")]
     Explain {
         /// Source: a machine, a host or an address; an IPv6 address asks about IPv6
         from: String,
-        /// Destination: a machine or a load balancer, by name or by one of its addresses, or a floating IP
+        /// Destination: a machine, a load balancer or a virtual IP, by name or address; a floating IP; or an address behind a route
         #[arg(long, value_name = "VM")]
         to: String,
         /// TCP port; or udp/53, or icmp
@@ -145,6 +161,22 @@ pub async fn run(command: NetworkCommand, context: &Context) -> Result<(), ApiEr
             let (mtu, pool, router) = (mtu.unwrap_or(0), pool.unwrap_or_default(), router.unwrap_or_default());
             set(SetNetworkRequest { tenant: context.tenant.clone(), name: network, mtu, pool, router }, context).await
         }
+        NetworkCommand::Route { network, range, via, .. } => {
+            let tenant = context.tenant.clone();
+            let network = match via {
+                Some(via) => {
+                    change!(context, add_network_route, AddNetworkRouteRequest { tenant, network, range, via })?
+                }
+                None => change!(context, remove_network_route, RemoveNetworkRouteRequest { tenant, network, range })?,
+            };
+            let routes = if network.routes.is_empty() { "none".into() } else { routes(&network) };
+            context.print(&network, || {
+                format!(
+                    "routes of {}: {routes}\nRunning guests learn a change when they renew their DHCP lease.",
+                    network.name
+                )
+            })
+        }
         NetworkCommand::Explain { from, to, port } => {
             let traffic = if port.bytes().all(|b| b.is_ascii_digit()) { format!("tcp/{port}") } else { port };
             let body = ExplainTrafficRequest { tenant: context.tenant.clone(), from, to, traffic };
@@ -175,6 +207,10 @@ fn way_out(network: &Network) -> String {
         None if network.routed => "by subnet".into(),
         None => "yes".into(),
     }
+}
+
+fn routes(network: &Network) -> String {
+    network.routes.iter().map(|it| format!("{} via {}", it.range, it.via)).collect::<Vec<_>>().join(", ")
 }
 
 fn used(network: &Network) -> String {
@@ -223,6 +259,11 @@ fn show(network: &Network, context: &Context) -> Result<(), ApiError> {
         ("vni", network.vni.to_string()),
         ("mtu", if network.mtu == 0 { String::new() } else { network.mtu.to_string() }),
         ("addresses used", used(network)),
+        (
+            "virtual IPs",
+            network.virtual_ips.iter().map(|it| format!("{} {}", it.name, it.ip)).collect::<Vec<_>>().join(", "),
+        ),
+        ("routes", routes(network)),
         ("labels", network.labels.text()),
     ];
     context.print(network, || details(&pairs, None))

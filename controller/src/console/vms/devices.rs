@@ -132,7 +132,7 @@ pub(super) fn cards(visit: &Visit, vm: &proto::Vm, it: &str, mut networks: Choic
     let rows = html! { @for (number, nic) in vm.nics.iter().enumerate() {
         tr id={ "card-" (nic.network) } {
             td { (links::named(visit, "network", &vm.tenant, &nic.network)) @if !nic.state.is_empty() { small { (status(&nic.state)) } } }
-            td { (nic.ip) small { (nic.ip6) } }
+            td { (nic.ip) small { (nic.ip6) } @for it in &nic.virtual_ips { small { "virtual IP " (it) } } @for it in &nic.forwards { small { "forwards " (it) } } }
             td { (nic.mac) }
             td { @if nic.rate_in_mbit + nic.rate_out_mbit == 0 { "none" } @else { "in " (rate(nic.rate_in_mbit)) ", out " (rate(nic.rate_out_mbit)) } }
             td {
@@ -144,7 +144,12 @@ pub(super) fn cards(visit: &Visit, vm: &proto::Vm, it: &str, mut networks: Choic
         }
     } };
     networks.retain(|(name, _)| vm.nics.iter().all(|nic| nic.network != *name));
-    let [add, rates] = ["add-card", "rates"].map(|id| Form::new(visit, id));
+    let [add, rates, forward] = ["add-card", "rates", "forward"].map(|id| Form::new(visit, id));
+    let ranges = html! {
+        (forward.choice("network", "Card that forwards", "", vm.nics.iter().map(|nic| (&nic.network, &nic.network))))
+        (forward.text("add", "Add ranges", "", "Senders behind the machine, by commas, such as 192.168.0.0/16."))
+        (forward.text("remove", "Remove ranges", "", ""))
+    };
     let limits = html! {
         (rates.choice("network", "Card", "", vm.nics.iter().map(|nic| (&nic.network, &nic.network))))
         (rates.text("rate_in_mbit", "Receives at most", "", RATE_HINT))
@@ -159,5 +164,6 @@ pub(super) fn cards(visit: &Visit, vm: &proto::Vm, it: &str, mut networks: Choic
             (add.folded("Add a network card", fields, "Add card", &action!(AddVmNic, "{it}")))
         }
         (rates.folded("Limit a card", limits, "Save rates", &action!(SetVmRates, "{it}")))
+        (forward.folded("Use as a router", ranges, "Save ranges", &action!(SetVmForwarding, "{it}")))
     }
 }

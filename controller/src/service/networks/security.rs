@@ -49,7 +49,10 @@ impl Service {
         let Call { caller, body, .. } = call;
         let traffic = traffic(&body.traffic)?;
         let look = |state: &State| {
-            let (to, at) = called(state, &caller, &body)?;
+            let (to, at) = match called(state, &caller, &body) {
+                Ok(found) => found,
+                Err(missing) => return super::addressing::explain(state, &caller, &body, traffic)?.ok_or(missing),
+            };
             let from = source(state, &caller, &body, to)?;
             let mut explained = match at {
                 At::AnyAddress => state.explain_traffic(from, to, traffic),

@@ -177,6 +177,8 @@ fn nic(state: &State, vm: &Vm, nic: &model::Nic) -> proto::Nic {
     proto::Nic {
         network: network.map_or_else(|| nic.network.to_string(), |network| network.name.clone()),
         mac: nic.mac.to_string(),
+        virtual_ips: state.virtual_ips_at(vm, nic).map(|row| row.ip.to_string()).collect(),
+        forwards: state.forwards_at(vm, nic).iter().map(ToString::to_string).collect(),
         ip: address(state, nic),
         ip6: network.and_then(|network| Some(network.range6?.address(nic.ip).to_string())).unwrap_or_default(),
         rate_in_mbit: rates.in_mbit,

@@ -91,7 +91,8 @@ impl State {
         check::between("nics", vm.nics.len() as u64 + 1, 1, Nic::MOST as u64)?;
         let ip = self.addresses_for(vm.tenant, std::slice::from_ref(nic), 1)?[0][0];
         if let Some(node) = vm.placement.and_then(|placement| self.nodes.get(&placement.node)) {
-            let mut need = Need { mtu: network.mtu, ..Need::default() };
+            let mut need =
+                Need { mtu: network.mtu, has_tunnels: network.outside.bridge().is_none(), ..Need::default() };
             need.bridges[0] = network.outside.bridge();
             // Ignore checks that fail for every VM, such as a cordon: this VM is on the host already.
             let anyway = self.failed_checks(node, Need::default());
@@ -173,13 +174,13 @@ impl State {
         Ok(Reply::Vm(id))
     }
 
-    fn check_free(&self, network: &Network, ip: Ipv4Addr) -> Result<(), Rejection> {
+    pub(in crate::apply) fn check_free(&self, network: &Network, ip: Ipv4Addr) -> Result<(), Rejection> {
         if network.routed.is_some() {
             return self.check_free_in_subnet(network, ip).map(drop);
         }
         let (first, last) = network.addresses();
         let held = self.index.addresses.get(&network.id).is_some_and(|used| used.contains_key(&ip.into()));
-        if held || !(first..=last).contains(&ip) || network.reserved_address() == Some(ip) {
+        if held || !(first..=last).contains(&ip) || network.keeps(ip) {
             return Err(Cause::AddressTaken.invalid(
                 "ip",
                 ip,
@@ -204,8 +205,7 @@ impl State {
         let from = dense.map_or(first, |(last, _)| *last + 1);
         let mut used = used.range(from..).map(|(address, _)| *address).peekable();
         let free = (from..=last).filter(|address| used.next_if_eq(address).is_none());
-        let free: Vec<Ipv4Addr> =
-            free.map(Into::into).filter(|ip| Some(*ip) != network.reserved_address()).take(count).collect();
+        let free: Vec<Ipv4Addr> = free.map(Into::into).filter(|ip| !network.keeps(*ip)).take(count).collect();
         let name = &network.name;
         match free.len() {
             0 => Err(Rejection::NoAddress { network: format!("network '{name}'") }),

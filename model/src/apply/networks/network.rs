@@ -90,6 +90,7 @@ impl State {
             mtu,
             range6,
             routed,
+            addressing: Default::default(),
         });
         Ok(id)
     }

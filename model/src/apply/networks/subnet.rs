@@ -80,6 +80,8 @@ impl State {
         let lists_it = |row: &&Balancer| row.front.iter().any(|front| front.subnets.contains(&subnet.id));
         let balancers = self.owned::<Balancer>(subnet.tenant).filter(lists_it);
         let others = gateways.map(|row| format!("NAT gateway '{}'", row.name));
+        let virtual_ips = self.virtual_ips_in(subnet.network).iter().filter(|row| subnet.range.contains(row.ip));
+        let others = others.chain(virtual_ips.map(|row| format!("virtual IP '{}'", row.name)));
         let groups = self.owned::<crate::ScalingGroup>(subnet.tenant).filter(|row| row.subnets.contains(&subnet.id));
         let groups = groups.map(|row| format!("scaling group '{}'", row.name));
         vms.chain(others).chain(balancers.map(|row| format!("load balancer '{}'", row.name))).chain(groups)

@@ -36,6 +36,7 @@ async fn a_host_without_a_lease_answers_for_no_floating_ip_of_a_machine_that_is_
             secondary: false,
             rates: Default::default(),
             filter: Default::default(),
+            routing: Default::default(),
         };
         let lease_address = lease.floating.unwrap();
         desired.networks[0].nics = vec![lease];

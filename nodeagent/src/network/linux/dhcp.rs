@@ -20,7 +20,7 @@ use std::{
 
 use model::{
     NetworkId, Outside,
-    assignment::{DesiredNetwork, Named, Zone},
+    assignment::{DesiredNetwork, DesiredNic, Named, Zone},
 };
 use nix::{
     errno::Errno,
@@ -318,10 +318,9 @@ impl Leases {
                 // card only.
                 let silent: &[u8] = if view.is_some() { &[3] } else { &[3, 6, 15] };
                 options.extend(silent.iter().map(|option| format!("tag:{tag},{option}\n")));
-                options += &match desired.services.metadata_routes.contains(&lease.ip) {
-                    true => format!("tag:{tag},121,{}/32,{}\n", gateway::METADATA, desired.host_address()),
-                    false => format!("tag:{tag},121\n"),
-                };
+            }
+            if lease.secondary || !lease.routing.routes.is_empty() {
+                options += &format!("tag:{tag},121{}\n", static_routes(desired, lease));
             }
             if let Some(view) = view {
                 // Some resolvers look up a short name only in their search domains.
@@ -340,6 +339,17 @@ impl Leases {
     fn by_directory(self) -> [(&'static str, Files); 2] {
         [(OPTIONS, self.options), (CARDS, self.hosts)]
     }
+}
+
+/// Returns the values of option 121 for one NIC. A guest that gets it ignores the router option, so it has the default route too.
+fn static_routes(desired: &DesiredNetwork, nic: &DesiredNic) -> String {
+    let (here, routes) = (desired.host_address(), &nic.routing.routes);
+    let router = desired.outside.bridge().map_or((desired.outside == Outside::Nat).then_some(here), |it| it.router);
+    let router = router.filter(|_| !nic.secondary && routes.iter().all(|(range, _)| range.prefix > 0));
+    let has_metadata = !nic.secondary || desired.services.metadata_routes.contains(&nic.ip);
+    let metadata = has_metadata.then(|| format!(",{}/32,{here}", gateway::METADATA));
+    let routes = routes.iter().map(|(range, via)| format!(",{range},{via}"));
+    metadata.into_iter().chain(routes).chain(router.map(|router| format!(",0.0.0.0/0,{router}"))).collect()
 }
 
 /// Returns whether the name is a valid DNS label. Only such names are written to dnsmasq's files.

@@ -62,6 +62,7 @@ mod leaves;
 pub mod members;
 mod opened;
 mod provider;
+mod routing;
 mod standing;
 mod vip;
 
@@ -144,6 +145,7 @@ fn wanted(names: &Names, desired: &DesiredNetwork, mtu: u32) -> Vec<Piece> {
         );
         let opens = chain(names, "bridge", ("opens", &tap), &rules);
         let mut rules = Vec::from_iter(limit(nic.rates.out_mbit));
+        rules.extend(routing::own(names, desired, nic));
         rules.extend(provider::own(desired, nic).into_iter().chain(vips.own).chain(under_its_own_addresses(nic)));
         rules.extend(ipv6::under_its_own_addresses(names, desired, nic));
         go_on(&mut limits.leaves, &opens);

@@ -23,6 +23,7 @@ use testkit::{
 use super::{Seen, figure, judged, percentile};
 
 pub mod applied;
+pub mod virtual_ips;
 
 /// Time for an emulated guest on a busy machine to boot, and for a connection to answer.
 const BOOT: Duration = Duration::from_secs(400);

@@ -2,7 +2,7 @@
 
 use api::{
     error::ApiError,
-    proto::{AddVmNicRequest, NewNic, Nic, RemoveVmNicRequest, SetVmRatesRequest, Vm},
+    proto::{AddVmNicRequest, NewNic, Nic, RemoveVmNicRequest, SetVmForwardingRequest, SetVmRatesRequest, Vm},
     status::VmStatus,
 };
 use clap::Args;
@@ -26,6 +26,21 @@ pub struct RateArgs {
     /// Limit for outbound traffic
     #[arg(long = "out", value_name = "RATE", value_parser = mbit)]
     rate_out_mbit: Option<u32>,
+}
+
+#[derive(Debug, Args)]
+pub struct ForwardArgs {
+    #[command(flatten)]
+    target: Target,
+    /// IPv4 ranges; the network's own addresses are never included
+    #[arg(value_name = "CIDR", required = true, value_delimiter = ',')]
+    ranges: Vec<String>,
+    /// Network of the card [default: the network of the first card]
+    #[arg(long)]
+    network: Option<String>,
+    /// Take these ranges away instead
+    #[arg(long)]
+    remove: bool,
 }
 
 #[derive(Debug, Args)]
@@ -82,6 +97,17 @@ pub(super) async fn rate(args: RateArgs, context: &Context) -> Result<(), ApiErr
     context.print(&vm, || vm.nics.iter().map(line).collect::<Vec<_>>().join("\n"))
 }
 
+pub(super) async fn forward(args: ForwardArgs, context: &Context) -> Result<(), ApiError> {
+    let (tenant, network) = (context.tenant.clone(), args.network.unwrap_or_default());
+    let (add, remove) = if args.remove { (Vec::new(), args.ranges) } else { (args.ranges, Vec::new()) };
+    let vm = change!(
+        context,
+        set_vm_forwarding,
+        SetVmForwardingRequest { tenant, vm: args.target.vm, network, add, remove }
+    )?;
+    context.print(&vm, || vm.nics.iter().map(line).collect::<Vec<_>>().join("\n"))
+}
+
 /// Describes a card in one line.
 pub(super) fn line(nic: &Nic) -> String {
     let words = [&nic.network, &nic.ip, &nic.ip6, &nic.mac].map(String::as_str);
@@ -89,6 +115,8 @@ pub(super) fn line(nic: &Nic) -> String {
     for (way, mbit) in [("in", nic.rate_in_mbit), ("out", nic.rate_out_mbit)] {
         line.extend((mbit > 0).then(|| format!(", {way} {mbit} Mbit/s")));
     }
+    line.extend(nic.virtual_ips.iter().map(|ip| format!(", virtual IP {ip}")));
+    line.extend(nic.forwards.iter().map(|range| format!(", forwards {range}")));
     line.extend((!nic.state.is_empty()).then(|| format!(", {}", nic.state)));
     line
 }

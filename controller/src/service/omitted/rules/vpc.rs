@@ -23,6 +23,13 @@ pub(super) fn rows() -> Vec<Row> {
         ("DisassociateRouteTable", "subnet", RequiredUnless("association")),
         ("CreateInternetGateway", "network", Means("it stays detached")),
         ("CreateNatGateway", "subnet floating_ip", Required),
+        ("CreateVirtualIp SetVirtualIp DeleteVirtualIp AddNetworkRoute RemoveNetworkRoute", "network", Required),
+        ("CreateVirtualIp", "ip", Means("the highest free address")),
+        ("CreateVirtualIp", "holders", Means("none")),
+        ("SetVirtualIp SetVmForwarding", "add remove", Means("none")),
+        ("SetVmForwarding", "network", Means("that of its first card")),
+        ("AddNetworkRoute RemoveNetworkRoute", "range", Required),
+        ("AddNetworkRoute", "via", Required),
         ("CreateNatGateway", "ip", Means("the subnet's lowest free address")),
     ]
 }

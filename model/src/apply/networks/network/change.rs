@@ -81,6 +81,12 @@ impl State {
             };
             return refuse(format!("addresses that include {ip}, which {holder} has"));
         }
+        if let Some(row) = self.virtual_ips_in(id).iter().find(|row| !contains(row.ip) || row.ip == pool.0) {
+            return refuse(format!(
+                "addresses that include {} after their first: it is the virtual IP '{}'",
+                row.ip, row.name
+            ));
+        }
         let (host, is_used) = (bridge.host_address(), self.addresses_used(id) > 0);
         if is_used && !contains(host) {
             return refuse(format!("addresses that include {host}, from which the hosts answer its machines"));

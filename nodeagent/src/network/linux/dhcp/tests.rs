@@ -17,6 +17,7 @@ fn desired() -> DesiredNetwork {
         secondary: false,
         rates: Default::default(),
         filter: Default::default(),
+        routing: Default::default(),
     };
     DesiredNetwork {
         network: model::NetworkId(1),

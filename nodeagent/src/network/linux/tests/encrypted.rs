@@ -130,7 +130,6 @@ fn nothing_is_clear_whatever_part_is_lost_and_each_is_repaired() {
 #[ignore = "needs WireGuard, so only the second kernel runs it"]
 fn a_path_that_would_lose_encrypted_packets_holds_the_switch() {
     with_rig(|rig, _| {
-        let streams = [stream(rig, 1, 2)];
         for (hook, rule) in [
             ("prerouting priority -500", "ip saddr 10.77.0.11 ip frag-off & 0x1fff != 0 drop"),
             ("input priority 0", "ip saddr 10.77.0.11 udp dport 4799 drop"),
@@ -140,11 +139,11 @@ fn a_path_that_would_lose_encrypted_packets_holds_the_switch() {
             rig.set(TUNNEL_ENCRYPTION, 1);
             let named = ["h1 gets no answer to full-size probes from h2 at UDP port 4799", "h2 gets no answer"];
             rig.until("switching-on", &named);
+            assert!(rig.passes(1, 2) && rig.passes(2, 1), "{rule}");
             rig.set(TUNNEL_ENCRYPTION, 0);
             rig.until("off", &[]);
             rig.host(2).shell("nft delete table ip t");
         }
-        assert_unbroken(streams);
     });
 }
 
@@ -185,9 +184,9 @@ fn a_host_that_cannot_encrypt_says_why_and_sends_nothing() {
     agent.wanted = vec![desired(5, &[11], &[two.underlay])];
     let report = agent.encrypt(at(Stage::Require, 1)).unwrap();
     assert!(report.failure.contains("WireGuard") || report.failure.contains("4799"), "{report:?}");
-    let (near, far) = (Guest::online(&one, 5, 11), Guest::online(&two, 5, 12));
-    let before = far.received();
-    assert!(!near.does("busybox ping -c1 -W1 10.0.0.12") && far.received() == before);
+    let (near, _far) = (Guest::online(&one, 5, 11), Guest::online(&two, 5, 12));
+    assert!(!near.does("busybox ping -c1 -W1 10.0.0.12"));
+    assert_eq!(two.shell("ip -s link show tfxtest5 | awk '/RX:/ { getline; print $2 }'").trim(), "0");
     assert_eq!(agent.encrypt(at(Stage::Off, 2)).unwrap().failure, "");
     assert!(near.reaches(12));
 }

@@ -20,6 +20,7 @@ use cloud::{Cloud, FAR, HOSTS, OFFICE_ROUTER, host_of};
 use probes::{Probe, Prober};
 use site::{Gateway, Site};
 
+mod addressing;
 pub mod cloud;
 mod probes;
 pub mod site;

@@ -34,3 +34,25 @@ fn the_server_runs_on_while_cards_come_and_go_until_one_takes_anothers_address()
     one.ensure(&last);
     assert_eq!(told(&next)[0], "10.0.0.14");
 }
+
+#[test]
+fn a_route_comes_by_dhcp_with_the_default_route_and_nothing_for_it_leaves_by_the_gateway() {
+    let Some([one, outside]) = lab() else { return };
+    let far = outside.underlay.to_string();
+    let mut networks = [5, 6].map(|id| desired(id, &[11, 12], &[]));
+    networks[0].outside = model::Outside::Nat;
+    one.ensure(&networks);
+    let (guest, router, isolated) = (Guest::online(&one, 5, 11), Guest::online(&one, 5, 12), Guest::plug(&one, 6, 11));
+    let pings = |guest: &Guest, seconds| guest.does(&format!("busybox ping -c1 -W{seconds} {far}"));
+    assert!(pings(&guest, 30));
+    let ranges = (1..=16).map(|last| model::IpRange { first: [10, 77, 0, last].into(), prefix: 32 });
+    let routes: Vec<_> = ranges.map(|range| (range, [10, 0, 0, 12].into())).collect();
+    networks.iter_mut().for_each(|network| network.nics[0].routing.routes.clone_from(&routes));
+    one.ensure(&networks);
+    assert!(!pings(&guest, 1) && pings(&router, 30));
+    let given: String = routes.iter().map(|(range, via)| format!(" {range} {via}")).collect();
+    let told = |guest: &Guest| guest.lease().remove("staticroutes").unwrap_or_default();
+    assert_eq!(told(&guest), format!("169.254.169.254/32 10.0.0.1{given} 0.0.0.0/0 10.0.0.1"));
+    assert_eq!(told(&isolated), format!("169.254.169.254/32 10.0.0.1{given}"));
+    assert_eq!(told(&router), "");
+}

@@ -200,7 +200,7 @@ impl Wire {
 
     /// Returns the count since the last call.
     pub fn markers(&self) -> usize {
-        thread::sleep(SILENCE / 4);
+        thread::sleep(SILENCE / 2);
         self.0.swap(0, SeqCst)
     }
 }
@@ -235,6 +235,6 @@ pub fn stream(rig: &Rig, from: u64, to: u64) -> Repeated<Losses> {
             (&tcp.ends[near]).write_all(&bytes).and_then(|()| (&tcp.ends[far]).read_exact(&mut bytes)).expect("TCP");
         }
         losses.longest = losses.longest.max(began.elapsed());
-        thread::sleep(Duration::from_millis(20));
+        thread::sleep(Duration::from_millis(100));
     })
 }
