@@ -123,7 +123,7 @@ mod tests {
                 (visit.ended, visit.took) = (Instant::now(), Duration::from_secs(1));
             }
             resources.refresh(&cloud.core, causes.iter().map(ToString::to_string).collect()).await;
-            resources.unwell().any(|seen| seen.name == "web" && seen.is_unknown())
+            resources.unwell().any(|seen| seen.name == "web" && seen.health.grade == model::health::Grade::Unknown)
         };
         assert!(!is_unknown(&[]).await);
         cloud.done(Actor::System, Command::Vm(VmCommand::Place { vm: VmId(1), node })).await;
