@@ -1,5 +1,5 @@
 //! Compares a cloud at rest with one that has ten times its machines, on as many hosts. Each has a receiver of alerts. Then measures
-//! how long the larger one holds its state's lock while it is checked.
+//! how long the larger one holds its state's lock while it is checked, and while a loss is forecast.
 
 use std::{
     io::{Read, Write},
@@ -17,7 +17,7 @@ use crate::receivers::Receivers;
 
 const MACHINES_OF_A_HOST: usize = 250;
 /// The commands that visit the whole state. The daily check does what `quorum check` does.
-const WHOLE_STATE: [&[&str]; 1] = [&["quorum", "check"]];
+const WHOLE_STATE: [&[&str]; 2] = [&["quorum", "check"], &["recovery", "plan", "beat-0"]];
 
 /// Each pair is the smaller cloud's figure, and the larger one's.
 #[derive(Debug, Serialize)]
