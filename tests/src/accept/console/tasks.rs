@@ -337,8 +337,12 @@ impl Desk {
             browser.sees(text);
         }
         if let Some(file) = std::env::var_os("TREFOIL_PICTURE") {
+            browser.click("link", "Overview");
+            browser.sees("Leader c");
             browser.run("return new Promise((done) => setTimeout(done, 1000))");
             fs::write(file, browser.picture()).expect("the disk takes a file");
+            browser.click("link", "Machines");
+            browser.sees("lb-shop running");
         }
         browser.click("checkbox", "Select web-1");
         browser.click("button", "Migrate");
