@@ -85,7 +85,7 @@ package:
 	@TREFOIL_BIN=$(PROGRAM) packaging/debian/build $(CARGO_TARGET_DIR)/package
 
 site:
-	@scripts/site $(CARGO_TARGET_DIR)/site
+	@scripts/site $(CARGO_TARGET_DIR)/site --check
 
 picture:
 	@scripts/deps test && $(call optimised,trefoil accept)
