@@ -68,10 +68,10 @@ fn disk_full_fails_where_the_controller_does_not_come_back() {
 
 #[test]
 #[ignore = "make test-long PART=drills"]
-fn clock_step_fails_where_the_time_follows_the_wrong_clock() {
+fn clock_step_fails_where_a_host_does_not_outlast_the_step() {
     let up = Up::begin();
-    let why = failure(&up, &["clock-step"], "is 1 h from the true time", || drop(up.typed("quorum accept-clock")));
-    assert!(why.contains("time"), "{why}");
+    let why = failure(&up, &["clock-step"], "is 1 h from the true time", || drop(up.run(&["lab", "kill", "h1"])));
+    assert!(why.contains("h1 was"), "{why}");
 }
 
 #[test]
@@ -105,13 +105,14 @@ fn node_partition_fails_where_the_machine_fits_nowhere_else() {
 
 #[test]
 #[ignore = "make test-long PART=drills"]
-fn backup_restore_fails_where_the_backup_does_not_boot_or_fits_nowhere() {
+fn backup_restore_fails_without_a_backup_or_the_capacity_to_boot_it() {
     let up = Up::begin();
     furnish(&up);
-    up.typed("backup create web --wait");
     up.typed("parameter set drill web");
-    let (before, drill) = (inventory(&up), ["backup-restore", "--live", "--hold", "1s"]);
-    assert!(failure(&up, &drill, "all is well", || {}).contains("the backup of web"));
+    let drill = ["backup-restore", "--live", "--hold", "1s"];
+    assert!(failure(&up, &drill, "all is well", || {}).starts_with("web: "));
+    up.typed("backup create web --wait");
+    let before = inventory(&up);
     let cordon = || ["h1", "h2", "h3"].iter().for_each(|host| drop(up.ok(&["node", "cordon", host])));
     assert!(failure(&up, &drill, "all is well", cordon).contains("no host has the capacity"));
     assert_eq!(inventory(&up), before);

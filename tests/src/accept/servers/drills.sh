@@ -140,6 +140,16 @@ controller_partition_fails_without_a_majority() {
   on $((host % 3 + 1)) 'systemctl start trefoil-controller'
 }
 
+backup_restore_fails_for_a_disk_that_does_not_boot() {
+  truncate -s 1M "$dir/zeros.raw"
+  t image import "$dir/zeros.raw" --name zeros --format raw
+  t vm create broken --image zeros --cpus 1 --disk 1G --memory 128M --wait
+  t backup create broken --wait
+  t parameter set drill broken
+  refused 'backup-restore of .*: failed' t drill run backup-restore --live
+  t vm delete broken --wait
+}
+
 drills_tell_the_cost() {
   local target=local boot
   await is_whole
@@ -169,5 +179,6 @@ drills() {
   drills_ended_on_the_host
   agent_hang_fails_without_a_guard
   controller_partition_fails_without_a_majority
+  backup_restore_fails_for_a_disk_that_does_not_boot
   drills_tell_the_cost
 }
