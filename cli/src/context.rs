@@ -97,6 +97,10 @@ impl Context {
         })
     }
 
+    pub fn with_timeout(&self, timeout: std::time::Duration) -> Self {
+        Self { client: self.client.clone().with_deadline(timeout), ..self.clone() }
+    }
+
     pub fn patient(&self) -> Self {
         Self { client: self.client.clone().patient(), ..self.clone() }
     }

@@ -120,8 +120,9 @@ pub fn work(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command
 
 /// Plans the part of all this that follows from the loss of hosts, for a forecast.
 pub(crate) fn recovery(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command> {
-    if recoverable(state).next().is_some() {
-        return recover(state);
+    let recoveries = recover(state);
+    if !recoveries.is_empty() {
+        return recoveries;
     }
     let placed = place(state, telemetry, &mut LoadRanking::new(state, telemetry), now, |vm| !state.needs_admission(vm));
     [placed, gateways::place(state, telemetry)].concat()

@@ -95,7 +95,7 @@ fn why_it_stays(state: &State, after: &State, vm: &Vm, shared: &Forecast) -> Exp
     let remedy = match state.backups_of(vm.id).next_back().map(|it| state.safety(it)) {
         Some(Safety::Copying(why)) => format!("wait for its backup: {why}"),
         _ => format!(
-            "run 'trefoil backup create {name}', or put its disks into Ceph with 'trefoil vm move-disk {name} POOL'"
+            "run 'trefoil backup create {name}', or stop it and put its disks into Ceph with 'trefoil vm move-disk {name} POOL'"
         ),
     };
     (Obstacle::NoBackup, "its disk is on that host, and no other has a backup of it".into(), remedy)

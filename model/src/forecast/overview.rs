@@ -69,7 +69,14 @@ impl Overview {
     /// Answers in one sentence whether the cloud can lose a server.
     pub fn summary(&self) -> String {
         let Some(worst) = self.servers.first() else { return "No host is up.".into() };
-        let host = worst.nodes.first().map_or("", |it| &it.1);
+        let name = worst.nodes.first().map_or("", |it| &it.1);
+        let is_fatal =
+            |it: &&Forecast| !it.has_quorum() || it.storage() == Some(Verdict::Stops) || it.stranded().next().is_some();
+        let host = match self.servers.iter().filter(is_fatal).count() {
+            ..=1 => format!("{name}:"),
+            2 => format!("{name}, nor one other server. Without {name},"),
+            count => format!("{name}, nor {} other servers. Without {name},", count - 1),
+        };
         let vms = |count: usize| format!("{count} VM{}", if count == 1 { "" } else { "s" });
         let of_all = |wanted: fn(&VmForecast) -> bool| {
             self.servers.iter().flat_map(|it| &it.vms).filter(|it| wanted(it)).count()
@@ -77,9 +84,9 @@ impl Overview {
         let (down, losing) =
             (of_all(|it| it.fate == Fate::StaysDown), of_all(|it| it.data_loss == DataLoss::SinceBackup));
         match (worst.storage(), worst.stranded().count()) {
-            _ if !worst.has_quorum() => format!("The cloud cannot lose {host}: its quorum would stop."),
-            (Some(Verdict::Stops), _) => format!("The cloud cannot lose {host}: its storage would stop."),
-            (_, count @ 1..) => format!("The cloud cannot lose {host}: {} could not restart elsewhere.", vms(count)),
+            _ if !worst.has_quorum() => format!("The cloud cannot lose {host} its quorum would stop."),
+            (Some(Verdict::Stops), _) => format!("The cloud cannot lose {host} its storage would stop."),
+            (_, count @ 1..) => format!("The cloud cannot lose {host} {} could not restart elsewhere.", vms(count)),
             _ if down > 0 => {
                 format!("The cloud can lose any one server, but {} would wait for the host to return.", vms(down))
             }

@@ -9,7 +9,7 @@ use clap::Args;
 
 use crate::{
     context::{Context, read},
-    output::{Rows, printable},
+    output::{Rows, paragraph},
 };
 
 /// Limits the VMs that are named for one reason.
@@ -50,11 +50,7 @@ pub fn describe(plan: &RecoveryPlan) -> String {
     head.extend(plan.shared_failures());
     let effects: Vec<_> =
         plan.effects.iter().map(|it| format!("{} {}/{}: {}", it.kind, it.tenant, it.name, it.what)).collect();
-    paragraphs([
-        printable(&head.join("\n")).into(),
-        of_vms(&plan.vms, plan.more),
-        printable(&effects.join("\n")).into(),
-    ])
+    paragraphs([wrapped(&head.join("\n")), of_vms(&plan.vms, plan.more), wrapped(&effects.join("\n"))])
 }
 
 /// Writes a table of VMs, and below it each reason once, with its remedy.
@@ -81,10 +77,14 @@ pub fn of_vms(vms: &[VmForecast], more: u32) -> String {
         format!("{}: {}\n  remedy: {}", names.join(", "), group[0].reason, group[0].remedy)
     };
     let reasons: Vec<String> = groups.iter().map(explain).collect();
-    paragraphs([rows.render(None) + &more, printable(&reasons.join("\n")).into()])
+    paragraphs([rows.render(None) + &more, wrapped(&reasons.join("\n"))])
 }
 
 /// Joins the parts that are not empty by empty lines.
 pub fn paragraphs(parts: impl IntoIterator<Item = String>) -> String {
     parts.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join("\n\n")
+}
+
+fn wrapped(text: &str) -> String {
+    if text.is_empty() { String::new() } else { paragraph(text) }
 }

@@ -10,9 +10,11 @@ use clap::Args;
 use crate::{
     commands::machines::recovery_plan::{of_vms, paragraphs},
     context::{Context, read},
-    output::{Rows, details, printable},
+    output::{Rows, details, paragraph},
 };
 
+/// In an outage this is the first command, so it gives up sooner than others.
+const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 /// Older forecasts are shown with their age.
 const FRESH_MILLIS: u64 = 5_000;
 /// Limits the servers that are explained below the table.
@@ -29,6 +31,7 @@ pub struct StatusArgs {
 }
 
 pub async fn run(args: &StatusArgs, context: &Context) -> Result<(), ApiError> {
+    let context = &context.with_timeout(TIMEOUT);
     let status = read!(context, get_status, GetStatusRequest { tenant: context.tenant.clone(), limit: args.limit })?;
     context.print(&status, || describe(&status))?;
     match (status.critical_alerts, status.warnings) {
@@ -53,7 +56,7 @@ fn describe(status: &CloudStatus) -> String {
     ];
     let age = status.forecast_age_millis.filter(|age| *age > FRESH_MILLIS);
     let age = age.map(|age| format!(" (Forecast of {} ago.)", age_text(age))).unwrap_or_default();
-    let summary = format!("{}{age}", printable(&status.summary));
+    let summary = paragraph(&format!("{}{age}", status.summary));
     paragraphs([details(&facts, None), summary, servers(status), explained(status), of_vms(&status.vms, status.more)])
 }
 
@@ -72,14 +75,17 @@ fn servers(status: &CloudStatus) -> String {
 }
 
 fn explained(status: &CloudStatus) -> String {
+    // What is true of several servers is said once.
+    let mut said = std::collections::BTreeSet::new();
     let explain = |it: &RecoveryPlan| {
         let vm = it.vms.first().map(|vm| format!("{}/{} stays down: {}.", vm.tenant, vm.name, vm.reason));
-        let sentences: Vec<String> = it.shared_failures().into_iter().chain(vm).collect();
+        let sentences: Vec<String> =
+            it.shared_failures().into_iter().chain(vm).filter(|it| said.insert(it.clone())).collect();
         (!sentences.is_empty()).then(|| format!("{}: {}", it.nodes.join(", "), sentences.join(" ")))
     };
     let mut lines: Vec<String> = status.servers.iter().filter_map(explain).take(MAX_EXPLAINED).collect();
     if let Some(worst) = status.servers.first().filter(|_| !lines.is_empty()) {
         lines.push(format!("'trefoil recovery plan {}' has each VM's fate and remedy.", worst.nodes.join(" ")));
     }
-    printable(&lines.join("\n")).into()
+    if lines.is_empty() { String::new() } else { paragraph(&lines.join("\n")) }
 }
