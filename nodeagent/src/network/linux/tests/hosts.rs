@@ -358,7 +358,7 @@ env >/run/{name}.env
 ip address flush dev eth0; ip address add $ip/24 dev eth0
 S
 chmod 755 /run/{name}.sh; rm -f /run/{name}.env
-ip netns exec {name} busybox udhcpc -i eth0 -s /run/{name}.sh -O mtu -f -n -q -t 30 -T 1 >/run/{name}.log 2>&1 || true
+ip netns exec {name} busybox udhcpc -i eth0 -s /run/{name}.sh -O mtu -O staticroutes -f -n -q -t 30 -T 1 >/run/{name}.log 2>&1 || true
 cat /run/{name}.env 2>/dev/null || true"#
         ));
         told.lines().filter_map(|line| line.split_once('=')).map(|(k, v)| (k.into(), v.into())).collect()

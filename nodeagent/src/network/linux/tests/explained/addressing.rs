@@ -209,6 +209,7 @@ fn packets_to_virtual_ips_and_through_routers_fare_as_explain_says() {
 }
 
 #[test]
+#[ignore = "make test-long PART=agent"]
 fn only_holders_use_a_virtual_ip_and_a_router_is_nobody_in_its_network() {
     let Some(mut trial) = Trial::new() else { return };
     let [one, two] = HOLDERS;
