@@ -54,8 +54,8 @@ ends_fault() {
   local took
   await has_effect
   is_staged "$host" "$1" || fail "$1 is not in force"
-  "${@:2}" >/dev/null
   took=$(millis)
+  "${@:2}" >/dev/null
   while is_staged "$host" "$1"; do
     (($(millis) - took < 60000)) || fail "$1 outlasts: ${*:2}"
     sleep 0.1
