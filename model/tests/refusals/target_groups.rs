@@ -185,6 +185,10 @@ fn udp_and_tcp_on_one_port_are_separate_listeners_with_their_own_callers() {
     let seen: Vec<_> = desired(&cloud).groups.iter().map(counts).collect();
     assert_eq!(seen, [(vec![80, 443], 1, vec![443], 0), (vec![2222], 0, vec![80], 1)]);
 
+    let director = cloud.state.balancers().get(&LB).unwrap().director;
+    let epoch = cloud.state.vms().get(&director).unwrap().placement.unwrap().epoch;
+    let reports = vec![Report::Vm(VmReport::new(director, epoch, Phase::Running))];
+    cloud.done(Command::Host(HostCommand::Report { node: NodeId(2), incarnation: 1, reports }));
     let (state, row) = (&cloud.state, cloud.state.balancers().get(&LB).unwrap());
     let explain = |from: [u8; 4], traffic| {
         state.explain_traffic_to_balancer(traffic::Caller::Outside(from.into()), row, traffic, false)
