@@ -74,6 +74,8 @@ pub struct VmForecast {
     pub backup_at: Option<Timestamp>,
     /// It stays, and a disk of it is only on the lost host.
     pub has_local_data: bool,
+    /// It is a director whose partner is on another host.
+    pub is_redundant: bool,
     pub obstacle: Option<Obstacle>,
     /// Why it stays down or freezes. It names nothing of another tenant.
     pub reason: String,
@@ -178,12 +180,21 @@ impl Forecast {
 impl VmForecast {
     /// Returns whether the VM is meant to move, and could not. A pause of automatic recovery has an alert of its own.
     pub fn is_stranded(&self) -> bool {
-        self.fate == Fate::StaysDown && !matches!(self.obstacle, Some(Obstacle::Policy | Obstacle::Paused))
+        self.fate == Fate::StaysDown
+            && !self.is_redundant
+            && !matches!(self.obstacle, Some(Obstacle::Policy | Obstacle::Paused))
     }
 }
 
 fn is_wanted_on(vm: &Vm) -> bool {
     !vm.ghost && matches!(vm.wanted, Wanted::Running | Wanted::Suspended)
+}
+
+/// Returns whether the VM is one of a pair of directors, and the other has a host outside these.
+fn has_partner_outside(state: &State, vm: VmId, nodes: &BTreeSet<NodeId>) -> bool {
+    let partners = state.directed_by(vm).into_iter().flat_map(|row| row.directors()).filter(|it| *it != vm);
+    let mut hosts = partners.filter_map(|id| state.vms().get(&id).filter(|it| is_wanted_on(it))?.placement);
+    hosts.any(|it| !nodes.contains(&it.node) && !state.index.lost_nodes.contains(&it.node))
 }
 
 /// Returns whether the VM is wanted to run, and on another host if its own is lost.

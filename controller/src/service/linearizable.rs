@@ -112,6 +112,7 @@ fn reads() -> Vec<Call> {
         let more = match method.name() {
             "ExplainTraffic" => json!({ "from": "web", "to": "app-1", "traffic": "tcp/22" }),
             "GetUpload" => json!({ "digest": "0".repeat(64), "size_bytes": 1 }),
+            "GetRecoveryPlan" => json!({ "nodes": ["node-1"] }),
             "GetTemplateVersion" => json!({ "version": "1" }),
             "ReadBackupFile" => json!({ "path": "/etc" }),
             _ => json!({}),

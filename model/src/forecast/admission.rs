@@ -160,12 +160,14 @@ fn assume_protected(trial: &mut Trial, id: VmId) {
 }
 
 fn stranded_without(trial: &Trial, node: NodeId) -> Vec<VmId> {
-    let moving: Vec<VmId> = trial.state.vms_on_node(node).filter(|vm| is_meant_to_move(vm)).map(|vm| vm.id).collect();
+    let lost = BTreeSet::from([node]);
+    let must_move = |vm: &&Vm| is_meant_to_move(vm) && !super::has_partner_outside(&trial.state, vm.id, &lost);
+    let moving: Vec<VmId> = trial.state.vms_on_node(node).filter(must_move).map(|vm| vm.id).collect();
     if moving.is_empty() {
         return moving;
     }
     let mut after = trial.clone();
-    after.lose(&BTreeSet::from([node]));
+    after.lose(&lost);
     let lacks_host = |vm: &Vm| vm.wants_host() || after.state.awaits_other_host(vm);
     moving.into_iter().filter(|id| after.state.vms().get(id).is_some_and(lacks_host)).collect()
 }

@@ -48,6 +48,7 @@ fn of_vm(state: &State, trial: &Trial, vm: &Vm, nodes: &BTreeSet<NodeId>, shared
     };
     let is_local = !state.has_only_volumes(vm) || state.tying_volume(vm).is_some();
     VmForecast {
+        is_redundant: super::has_partner_outside(state, vm.id, nodes),
         has_local_data: is_local && vm.existed && !vm.disposable,
         backup_at: after.vms().get(&vm.id).and_then(|vm| after.safe_at(vm)),
         ..entry(state, vm, if explained.is_some() { Fate::StaysDown } else { Fate::Stopped }, explained)
@@ -204,6 +205,7 @@ fn entry(state: &State, vm: &Vm, fate: Fate, explained: Option<Explained>) -> Vm
         data_loss: DataLoss::None,
         backup_at: None,
         has_local_data: false,
+        is_redundant: false,
         obstacle,
         reason,
         remedy,

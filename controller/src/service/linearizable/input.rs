@@ -105,8 +105,8 @@ async fn each_list_keeps_its_limit_and_its_numbers_fit_their_schemas() {
         let call = if stage.send(&of_all).await.is_ok() { of_all } else { call };
         let Ok(whole) = stage.send(&call).await else { continue };
         overflows(schemas, &schemas[call.method.output().name()], &whole, call.name(), &mut wrong);
-        // These have no pages: the first two are one answer, and the stream has all.
-        if !has(&call, "limit") || ["CountVms", "GetFloatingPool", "StreamVms"].contains(&call.name()) {
+        // These have no pages: the first three are one answer, and the stream has all.
+        if !has(&call, "limit") || ["CountVms", "GetFloatingPool", "GetStatus", "StreamVms"].contains(&call.name()) {
             continue;
         }
         let (mut asked, mut pages) = (with(&call, "limit", 1), Vec::new());

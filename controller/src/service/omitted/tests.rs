@@ -81,6 +81,7 @@ fn sample(call: &str, field: &Field) -> Json {
         (_, "memory_bytes" | "disk_bytes" | "size_bytes") => return json!(1 << 30),
         ("SetSetting", "value") => return json!(2),
         (_, "vms") => return json!(["web"]),
+        ("GetRecoveryPlan", "nodes") => return json!(["x"]),
         (_, "things") => return json!(["vm:web"]),
         _ if field.shape.is_list() => return json!([]),
         ("SetSetting", "name") => model::setting::TENANT_PARAMETERS,
