@@ -138,6 +138,8 @@ async fn the_past_is_shown_as_it_was_and_only_to_its_tenant() {
         let read = |line| {
             let mut list = ok(&cloud, &format!("{line}{more}"));
             list["read_at"].take();
+            // It comes from heartbeats, which the past does not have.
+            list["tunnel_encryption"].take();
             list
         };
         nouns.map(|noun| format!("{noun} list")).into_iter().chain(others).map(read).collect::<Vec<_>>()
