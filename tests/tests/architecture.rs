@@ -59,12 +59,12 @@ const AWS: &[&str] = &[
     "services endpoint",
 ];
 const NODEAGENT: &[&str] = &[
-    "clock durable error files job qcow2 confinement counters effect_log",
+    "clock durable error files job qcow2 confinement counters effect_log systemd",
     "membership trust lease vitals attachment journal outbox director summary",
     "network pool hypervisor images",
     "host_check known_pools host_pools arrivals view beat guard",
     "host",
-    "pool_probes stats survey uplink freezer metadata shutdown relay data session executor",
+    "pool_probes stats survey uplink freezer metadata shutdown relay fault data session executor",
     "agent",
 ];
 
