@@ -14,12 +14,14 @@ leader() { field '*[c["name"][-1] for c in it["controllers"] if c["role"] == "le
 result() { python3 -c "import json, sys; it = json.load(open(sys.argv[1])); run = it['runs'][-1]; print($1)" "$dir/drill.json"; }
 inventory() { field '*[t["id"] for t in it["tenants"]]' tenant list; field '*[v["id"] for v in it["vms"]]' vm list; }
 
-# These look at the kernel of server $1, not at what the cloud says.
+main_pid() { on "$1" "systemctl show -P MainPID trefoil-$2"; }
+
+# Looks at server $1 itself, not at what the cloud says.
 is_staged() {
   case $2 in
-    leader-kill) ! on "$1" 'pgrep -f "trefoil [c]ontroller run"' ;;
+    leader-kill) [ "$(main_pid "$1" controller)" = 0 ] ;;
     controller-partition) on "$1" 'nft list table inet trefoil-drill' ;;
-    agent-hang) on "$1" 'pgrep --runstates T -f "trefoil [a]gent run"' ;;
+    agent-hang) on "$1" "grep -q '^State:.T' /proc/$(main_pid "$1" agent)/status" ;;
     node-power) ! on "$1" 'grep -q ":1D38 0*:0000 0A" /proc/net/tcp /proc/net/tcp6' ;;
   esac >/dev/null 2>&1
 }
@@ -27,7 +29,8 @@ is_staged() {
 # Starts drill $1 in the background. Sets `client`, and `host` to the server that it hits: that of the machine $target.
 begin() {
   local node=()
-  await is_whole
+  # The story with a target has a machine that cannot move, which `is_whole` takes for a defect.
+  [ -n "${target:-}" ] || await is_whole
   host=$(leader)
   case $1 in agent-hang | node-power) host=$(host_of "${target:-victim}") node=(--node "rack$host") ;; esac
   ip netns exec "$switch" "$TREFOIL_BIN" drill run "$@" "${node[@]}" --live --output json >"$dir/drill.json" 2>"$dir/drill.log" &
@@ -120,9 +123,11 @@ drills_ended_on_the_host() {
 
 # The guard that works is that of its unit, or one that the agent has started.
 stop_guard() {
-  local agent
-  agent=$(on "$host" 'systemctl show -P MainPID trefoil-agent')
-  on "$host" "systemctl stop trefoil-guard; { pgrep -P $agent -f '[a]gent guard' || true; } | xargs -r kill -KILL"
+  local pid
+  on "$host" 'systemctl stop trefoil-guard'
+  for pid in $(on "$host" "cat /proc/$(main_pid "$host" agent)/task/*/children"); do
+    on "$host" "! grep -qaz '^guard$' /proc/$pid/cmdline || kill -KILL $pid"
+  done
 }
 
 agent_hang_fails_without_a_guard() {
