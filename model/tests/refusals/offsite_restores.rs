@@ -138,7 +138,7 @@ fn a_slow_link_serves_the_vms_in_turn() {
         site.back_up(site.erp);
         site.upload()
     };
-    let uploads: Vec<_> = (0..7).map(round).flatten().collect();
+    let uploads: Vec<_> = (0..7).filter_map(round).collect();
     assert_eq!(uploads, [site.small, site.erp].repeat(3));
 }
 
