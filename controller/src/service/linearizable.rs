@@ -50,6 +50,7 @@ const READS: [&str; 8] = [
 /// The tables of which a command may depend on all rows: only operators change them, and they are small.
 const WHOLE_TABLES: [u8; 1] = [STORAGE_POOLS];
 const STORAGE_POOLS: u8 = 29;
+const NETWORKS: u8 = 7;
 
 /// Calls that act on a host. They find it or its machine after a read-index round, and their entries name it by its id.
 const AT_A_HOST: [&str; 4] = ["RebootNode", "SendConsoleInput", "SetVmPassword", "DeleteVmSetAside"];
@@ -148,7 +149,10 @@ async fn a_name_counts_for_its_holder_at_the_place_in_the_log() {
             let is_unasked = |name: &&String| !format!("{command}{reads:?}").contains(&format!("{name:?}"));
             let is_key =
                 |name: &str| reads.iter().any(|read| matches!(read, Read::Row(_, key) if *key == encode(&name)));
-            let is_scanned = reads.iter().any(|read| matches!(read, Read::Table(_) | Read::Owned(..)));
+            // The names of virtual IPs are in the row of their network.
+            let in_network =
+                call.name() == "AddNetworkRoute" && reads.iter().any(|read| matches!(read, Read::Row(NETWORKS, _)));
+            let is_scanned = in_network || reads.iter().any(|read| matches!(read, Read::Table(_) | Read::Owned(..)));
             let is_note = matches!(proposal.command, model::Command::Cloud(model::CloudCommand::Note { .. }))
                 || AT_A_HOST.contains(&call.name());
             if let Some(name) = named.iter().filter(is_unasked).find(|name| !is_key(name) && !is_scanned && !is_note) {
