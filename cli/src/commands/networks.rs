@@ -1,6 +1,6 @@
 //! Networks, their addresses, routes and rules.
 
-mod applied;
+pub(super) mod applied;
 pub mod floating_ip;
 pub mod gateway;
 pub mod network;

@@ -15,7 +15,7 @@ use crate::{
 ///
 /// # Errors
 /// `timeout` with the hosts that are behind.
-pub(super) async fn wait(tenant: &str, args: &WaitArgs, context: &Context) -> Result<(), ApiError> {
+pub(in crate::commands) async fn wait(tenant: &str, args: &WaitArgs, context: &Context) -> Result<(), ApiError> {
     if !args.wanted(context) {
         return Ok(());
     }

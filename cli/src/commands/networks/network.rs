@@ -98,6 +98,8 @@ pub enum NetworkCommand {
         /// Remove the route instead
         #[arg(long, conflicts_with = "via")]
         remove: bool,
+        #[command(flatten)]
+        wait: crate::wait::WaitArgs,
     },
     /// Says whether traffic reaches a machine, and why
     #[command(after_help = "Examples:\n  trefoil network explain web --to db --port 5432\n  \
@@ -161,7 +163,7 @@ pub async fn run(command: NetworkCommand, context: &Context) -> Result<(), ApiEr
             let (mtu, pool, router) = (mtu.unwrap_or(0), pool.unwrap_or_default(), router.unwrap_or_default());
             set(SetNetworkRequest { tenant: context.tenant.clone(), name: network, mtu, pool, router }, context).await
         }
-        NetworkCommand::Route { network, range, via, .. } => {
+        NetworkCommand::Route { network, range, via, wait, .. } => {
             let tenant = context.tenant.clone();
             let network = match via {
                 Some(via) => {
@@ -169,6 +171,7 @@ pub async fn run(command: NetworkCommand, context: &Context) -> Result<(), ApiEr
                 }
                 None => change!(context, remove_network_route, RemoveNetworkRouteRequest { tenant, network, range })?,
             };
+            super::applied::wait(&network.tenant, &wait, context).await?;
             let routes = if network.routes.is_empty() { "none".into() } else { routes(&network) };
             context.print(&network, || {
                 format!(

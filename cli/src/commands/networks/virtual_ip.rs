@@ -7,9 +7,11 @@ use api::{
 use clap::Subcommand;
 use serde::Serialize;
 
+use super::applied;
 use crate::{
     context::{Context, change, list},
     output::Rows,
+    wait::WaitArgs,
 };
 
 #[derive(Debug, Subcommand)]
@@ -29,6 +31,8 @@ pub enum VirtualIpCommand {
         /// Address [default: the highest free one]
         #[arg(long, value_name = "ADDRESS")]
         ip: Option<String>,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Lists virtual IPs, with the machines that may take each
     #[command(after_help = "Example:\n  trefoil virtual-ip list")]
@@ -45,12 +49,16 @@ pub enum VirtualIpCommand {
         /// Those to remove
         #[arg(long, value_name = "HOLDERS", value_delimiter = ',', group = "change")]
         remove: Vec<String>,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Deletes a virtual IP; refused while a route leads to it
     #[command(after_help = "Example:\n  trefoil virtual-ip delete api")]
     Delete {
         /// Name
         name: String,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
 }
 
@@ -71,10 +79,10 @@ fn listed(networks: &[Network]) -> impl Iterator<Item = Listed<'_>> {
 
 pub async fn run(command: VirtualIpCommand, context: &Context) -> Result<(), ApiError> {
     match command {
-        VirtualIpCommand::Create { name, network, holders, ip } => {
+        VirtualIpCommand::Create { name, network, holders, ip, wait } => {
             let (tenant, ip) = (context.tenant.clone(), ip.unwrap_or_default());
             let body = CreateVirtualIpRequest { tenant, network, name: name.clone(), ip, holders };
-            show(change!(context, create_virtual_ip, body)?, &name, context)
+            show(change!(context, create_virtual_ip, body)?, &name, &wait, context).await
         }
         VirtualIpCommand::List => {
             let networks = list!(context, list_networks, networks).networks;
@@ -94,14 +102,16 @@ pub async fn run(command: VirtualIpCommand, context: &Context) -> Result<(), Api
                     .render(None)
             })
         }
-        VirtualIpCommand::Set { name, add, remove } => {
+        VirtualIpCommand::Set { name, add, remove, wait } => {
             let VirtualIpRef { tenant, network, .. } = find(&name, context).await?;
             let body = SetVirtualIpRequest { tenant, network, name: name.clone(), add, remove };
-            show(change!(context, set_virtual_ip, body)?, &name, context)
+            show(change!(context, set_virtual_ip, body)?, &name, &wait, context).await
         }
-        VirtualIpCommand::Delete { name } => {
+        VirtualIpCommand::Delete { name, wait } => {
             let body = find(&name, context).await?;
+            let tenant = body.tenant.clone();
             change!(context, delete_virtual_ip, body)?;
+            applied::wait(&tenant, &wait, context).await?;
             context.print(&api::proto::Done {}, || format!("deleted {name}"))
         }
     }
@@ -119,7 +129,8 @@ async fn find(name: &str, context: &Context) -> Result<VirtualIpRef, ApiError> {
     }
 }
 
-fn show(network: Network, name: &str, context: &Context) -> Result<(), ApiError> {
+async fn show(network: Network, name: &str, wait: &WaitArgs, context: &Context) -> Result<(), ApiError> {
+    applied::wait(&network.tenant, wait, context).await?;
     let networks = [network];
     let found = listed(&networks).find(|it| it.row.name == name);
     let it =

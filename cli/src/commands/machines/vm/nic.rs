@@ -41,6 +41,8 @@ pub struct ForwardArgs {
     /// Take these ranges away instead
     #[arg(long)]
     remove: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
 }
 
 #[derive(Debug, Args)]
@@ -105,6 +107,7 @@ pub(super) async fn forward(args: ForwardArgs, context: &Context) -> Result<(), 
         set_vm_forwarding,
         SetVmForwardingRequest { tenant, vm: args.target.vm, network, add, remove }
     )?;
+    crate::commands::networks::applied::wait(&vm.tenant, &args.wait, context).await?;
     context.print(&vm, || vm.nics.iter().map(line).collect::<Vec<_>>().join("\n"))
 }
 
