@@ -93,8 +93,8 @@ async fn the_reserve_holds_under_concurrent_creates_and_a_change_of_leader_and_s
         cloud.trefoil_started(&line.split(' ').collect::<Vec<_>>())
     };
     let creators: Vec<_> = (0..12).map(create).collect();
-    until("a VM has a host", async || {
-        cloud.vms().await.iter().any(|it| !it.node.is_empty()).then_some(()).ok_or(String::new())
+    until("a VM runs", async || {
+        cloud.vms().await.iter().any(|it| it.status == "running").then_some(()).ok_or(String::new())
     })
     .await;
     cloud.cluster.kill(leader).unwrap();
