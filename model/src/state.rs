@@ -326,11 +326,6 @@ fn as_neighbours_know_it(vm: &Vm) -> Option<(&str, &[SecurityGroupId])> {
 }
 
 impl State {
-    /// Returns whether the indexes are those of a copy at the same log index.
-    pub fn has_indexes_of(&self, copy: &Self) -> bool {
-        *self.index == *copy.index
-    }
-
     /// Returns a hash of all rows as of the last `drain_changes`. It does not depend on the order in which the rows were written.
     pub fn hash(&self) -> [u8; 16] {
         self.hash.to_le_bytes()

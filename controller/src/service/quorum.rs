@@ -116,7 +116,7 @@ impl Service {
         })
     }
 
-    /// Checks a copy of the state. Only the copying delays `apply`, and only on this controller.
+    /// Checks a copy of the state, as the daily check does.
     pub(super) async fn quorum_examine(
         &self,
         _: Call<proto::QuorumCheckRequest>,
@@ -126,16 +126,16 @@ impl Service {
         self.core.linearize().await?;
         let core = self.core.clone();
         let examine = move || {
-            let (state, index) = core.replica.read_indexed(|state, index| (state.clone(), index));
+            let (state, index) = core.copy_for_check()?;
             let broken = |(rule, sentence): (&str, String)| proto::BrokenRule { rule: rule.into(), sentence };
-            proto::QuorumCheckReply {
+            Ok(proto::QuorumCheckReply {
                 rules: u32::try_from(invariant::INVARIANTS.len()).unwrap_or(u32::MAX),
                 broken: invariant::broken(&state).map(broken).collect(),
                 read_at: Some(proto::ReadAt { index, stale: false, age_millis: 0, time_millis: state.now().0 }),
-            }
+            })
         };
         let examined = tokio::task::spawn_blocking(examine).await;
-        examined.map_err(|_| ApiError::internal("the check was cut short"))
+        examined.map_err(|_| ApiError::internal("the check was cut short"))?
     }
 
     /// Streams a copy of the state at one index. The copy is verified before its first byte is sent.

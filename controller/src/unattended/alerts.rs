@@ -81,12 +81,8 @@ pub(super) async fn measure_free_space(core: Arc<Core>) {
     }
 }
 
-/// Checks a copy of the state on disk. The indexes in memory are compared with the copy's if no entry has come meanwhile.
 fn check(core: &Core) -> Result<(), String> {
-    let (copy, index) = crate::core::backup::copy_of_tables(core.replica.tables()).map_err(|error| error.message)?;
-    model::invariant::check(&copy)?;
-    let differ = core.replica.read_indexed(|state, at| at == index && !state.has_indexes_of(&copy));
-    if differ { Err("the indexes in memory differ from the rows".into()) } else { Ok(()) }
+    model::invariant::check(&core.copy_for_check().map_err(|error| error.message)?.0)
 }
 
 /// The leader leaves the check to the others.

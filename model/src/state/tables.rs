@@ -209,6 +209,10 @@ macro_rules! tables {
                 rows
             }
 
+            pub fn row_count(&self) -> usize {
+                [$(self.$table.len(),)*].iter().sum()
+            }
+
             /// Every row as it goes to disk, in the order of tables and keys.
             pub fn rows(&self) -> impl Iterator<Item = RowChange> {
                 let tables: [Box<dyn Iterator<Item = RowChange> + '_>; _] = [$(Box::new(self.$table.encoded()),)*];
