@@ -1,9 +1,9 @@
 #!/bin/bash
-# One cloud from the last release to this one, through a power cut, an update and the loss of its site, by the manual.
+# One cloud from the last release to this one. It gains storage and encryption, and goes through a power cut, an update and the loss of its site, by the manual.
 # It takes the argument of site-loss.sh, and speaks like it.
 # shellcheck source=tests/src/accept/offsite/site.sh
 . "$(dirname "$0")/site.sh"
-released=c0fdf4d new=$TREFOIL_BIN steps=0 unbilled=0
+released=0abf1c18 new=$TREFOIL_BIN steps=0 unbilled=0 skipped=''
 
 # Adds a hundred numbered records to db's root disk and to its volume, and reads all of them past the guest's cache.
 has_its_records() {
@@ -26,20 +26,41 @@ check() {
   unbilled=$now
 }
 
-install_with_own_ceph() {
-  local i join step
+install_without_storage() {
+  local i join
   install_packages
   join=$(on 1 "$(manual install.md setup)" | tee "$dir/setup" | grep '^trefoil setup --join')
-  for i in 1 2 3; do cp "$here/offsite/own-ceph.sh" "$dir/$i/root/root"; done
-  on 1 'bash own-ceph.sh keys'
-  for i in 2 3; do
-    on $i "$join"
-    cp "$dir/1/root/root/keyring" "$dir/$i/root/root"
-  done
-  for step in monitor osd pool; do for i in 1 2 3; do on $i "bash own-ceph.sh $step"; done; done
+  for i in 2 3; do on $i "$join"; done
   cp "$dir/3/root/etc/trefoil/client.toml" "$dir"
   t tenant create acme
-  t storage-pool create fast --fsid "$(on 1 'ceph fsid')" --ceph-pool trefoil --size 99G --wait
+}
+
+clear_total() { ip netns exec "$switch" nft list counter bridge wire clear | awk '/packets/ { print $2 }'; }
+
+# Prints how many VXLAN packets pass the switch in clear while db calls web.
+clear_packets() {
+  local before
+  before=$(clear_total)
+  says ^ok inside db "wget -qO- -T 20 http://$(field 'it["nics"][0]["ip"]' vm show web)/" || fail 'db does not reach web'
+  echo $(($(clear_total) - before))
+}
+
+encrypt() {
+  [ "$(host_of db)" != "$(host_of web)" ] || t vm migrate db --wait
+  ip netns exec "$switch" nft -f - <<END
+table bridge wire { counter clear {}; chain forward { type filter hook forward priority 0; udp dport 4789 counter name clear; }; }
+END
+  (($(clear_packets) > 0)) || fail 'the switch does not see the tunnel'
+  t setting set tunnel-encryption 1
+  if ip -n "$switch" link add probe type wireguard 2>/dev/null; then
+    await says '^on$' field 'it["tunnel_encryption"]["state"]' setting list
+    (($(clear_packets) == 0)) || fail 'tunnels are still clear'
+  else
+    skipped="encryption was not tried, because this kernel lacks WireGuard"
+    await says 'tunnel-encryption' t alert list
+    clear_packets >/dev/null
+    t setting set tunnel-encryption 0
+  fi
 }
 
 restore_site() {
@@ -47,22 +68,22 @@ restore_site() {
   join=$(by_manual offsite-restore | grep '^trefoil setup --join')
   for i in 2 3; do on $i "$join"; done
   cp "$dir/3/root/etc/trefoil/client.toml" "$dir"
-  by_manual offsite-map
+  on 1 "$(manual offsite.md offsite-map | sed 's/ fast/ ceph/')"
   settle
 }
 
-tell "Three machines get the packages of $released, guests, a volume, a load balancer and backups"
+tell "Three servers get the packages of $released, guests, a volume, a load balancer and backups"
 packaged=$safe/released
 mkdir "$packaged"
 git -C "$tree" archive $released | tar -xf - -C "$packaged"
 TREFOIL_BIN=$("$tree/scripts/released" $released)
-install_with_own_ceph
+install_without_storage
 grep -o 'trefoil-recovery-[-_[:alnum:]]*' "$dir/setup" >"$safe/recovery.key"
 t price set 3.6
 small=(--image trefoil/small --cpus 1 --disk 1G --memory 128M --wait)
 t vm create web "${small[@]}"
-t vm create db "${small[@]}" --storage-pool fast
-t volume create data 16M --storage-pool fast --wait
+t vm create db "${small[@]}"
+t volume create data 16M --wait
 t volume attach data db --wait
 t floating-ip pool 192.0.2.100-192.0.2.110
 t lb create shop --network default --port 80
@@ -79,13 +100,28 @@ on 1 'trefoil quorum backup cloud.quorum'
 for i in 1 2 3; do
   rm "$dir/$i/root/root"/*.deb
   cp "$dir"/newer/*.deb "$dir/$i/root/root"
-  on $i "$(manual install.md install-packages); systemctl restart trefoil-controller"
+  on $i "$(manual install.md install-storage-packages); systemctl restart trefoil-controller"
   await t tenant list --endpoint 192.0.2.$i:7470
 done
 for i in 1 2 3; do on $i 'systemctl restart trefoil-agent'; done
 TREFOIL_BIN=$new
 await t quorum upgrade
 [ "$(inside db 'cat /proc/sys/kernel/random/boot_id')" = "$boot" ] || fail 'the upgrade has restarted db'
+check 0 0
+
+tell 'Each server gives a disk to Ceph, and db moves there with its volume'
+for i in 1 2 3; do on $i "$(manual install.md setup-storage | as_files)"; done
+await is_well
+began=$SECONDS
+t vm stop db --wait
+t vm move-disk db ceph --wait
+t volume move data ceph --wait
+t vm start db --wait
+says 'ceph True' field 'it["storage_pool"], it["loses_nothing"]' vm show db
+check 1 $((SECONDS - began))
+
+tell 'The tunnels are encrypted'
+encrypt
 check 0 0
 
 tell 'The cloud gets a receiver and an off-site store'
@@ -107,7 +143,6 @@ await is_well
 check 1 $((away + 15))
 
 tell 'All hosts are updated'
-for i in 1 2 3; do on $i "$(manual ceph.md ceph-order)"; done
 before=$(boots)
 t node update --all --wait
 ! grep -qF "$before" <<<"$(boots)" || fail 'a host was not rebooted'
@@ -127,3 +162,4 @@ away=$((SECONDS - began))
 restore_site
 check $away $((SECONDS - synced))
 tell "all $((100 * steps)) records, the bill and the balancer were right after each of $steps steps"
+[ -z "$skipped" ] || { echo "$skipped"; exit 3; }
