@@ -32,6 +32,7 @@ impl DrillLease for FaultLeases {
             FaultLease::Withheld(why) => (false, false, why),
             FaultLease::Revoked(why) => (false, true, why),
         };
+        // The log orders this grant against a cancel. If it is refused, the host asks again and learns why.
         if granted && records_start {
             let staged = UpkeepCommand::AdvanceRun { run, node, stage: RunStage::Fault, news: RunNews::Staged };
             core.propose(Actor::System, Command::Upkeep(staged)).await?.applied.map_err(ApiError::from)?;

@@ -86,7 +86,13 @@ async fn look(core: &Core, number: u64, run: &NodeRun, node: &Node) -> Result<Ru
             let effect = |state: &State| findings.effect(state, run, state.nodes().get(&node.id)?, now);
             match core.replica.read(effect) {
                 Some(news) => Ok(news),
-                None => step(run.order.kind.word()).await,
+                None => {
+                    let news = step(run.order.kind.word()).await;
+                    // After a cancel, the host tells the end of its fault as a failure, which would raise an alert.
+                    let is_cancelled =
+                        |state: &State| state.node_runs().get(&number).is_some_and(|it| !it.failure.is_empty());
+                    if core.replica.read(is_cancelled) { Err("its fault is being undone".into()) } else { news }
+                }
             }
         }
         RunStage::Release if run.order.kind.is_drill() => {

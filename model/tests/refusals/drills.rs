@@ -14,13 +14,18 @@ struct Drill {
 impl Drill {
     /// Brings a drill of the first host to the start of its fault.
     fn staged(kind: RunKind, max_outage_millis: u64) -> Self {
+        let mut drill = Self::claimed(kind, max_outage_millis);
+        drill.advance(RunNews::Staged);
+        drill
+    }
+
+    fn claimed(kind: RunKind, max_outage_millis: u64) -> Self {
         let mut cloud = Cloud::new();
         cloud.done(Command::Cloud(CloudCommand::RaiseLevel { level: level::DRILLS }));
         let order = RunOrder { kind, nodes: vec![NODE], max_outage_millis, ..RunOrder::default() };
         cloud.done(Command::Upkeep(UpkeepCommand::StartRun { order }));
         let mut drill = Self { number: cloud.index, cloud };
         drill.advance(RunNews::Claimed { is_shared: false, noout: vec![], alerts: vec![] });
-        drill.advance(RunNews::Staged);
         drill
     }
 
@@ -119,6 +124,17 @@ fn a_fault_is_wanted_only_while_its_run_is_and_the_other_servers_are_well() {
         [lease(number, OTHER), lease(number + 1, NODE)],
         [FaultLease::Revoked(_), FaultLease::Revoked(_)]
     ));
+}
+
+#[test]
+fn a_cancel_that_overtakes_the_first_grant_prevents_the_fault() {
+    let mut drill = Drill::claimed(RunKind::NodePower, 0);
+    assert_eq!(drill.lease(), FaultLease::Granted);
+    drill.cloud.done(Command::Upkeep(UpkeepCommand::CancelRun { run: drill.number }));
+    let grant =
+        UpkeepCommand::AdvanceRun { run: drill.number, node: NODE, stage: RunStage::Fault, news: RunNews::Staged };
+    assert!(is_stale(&drill.cloud.apply(Command::Upkeep(grant))));
+    assert_eq!(drill.run().fault_at, None);
 }
 
 #[test]

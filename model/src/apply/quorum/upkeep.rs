@@ -183,6 +183,10 @@ impl State {
                 run.steps.push((m.now, self.reason(ReasonCode::Event, format!("{name}: after {took}, {what}"))));
                 return Ok(NodeRun { effect_at: Some(m.now), ..run });
             }
+            // A cancel has come between a controller's look at the run and this entry.
+            RunNews::Staged if !run.failure.is_empty() => {
+                return Err(Rejection::Stale(format!("run {number} no longer wants its fault")));
+            }
             RunNews::Staged => return Ok(NodeRun { fault_at: run.fault_at.or(Some(m.now)), ..run }),
             RunNews::Probe(vm) => {
                 if run.stage != RunStage::Verify || run.former_cordon.is_some_and(|(cordoned, _)| cordoned) {
