@@ -55,7 +55,9 @@ impl NodeRun {
     /// Says why a drill that has ended as `unknown` proves nothing.
     pub fn doubt(&self) -> &'static str {
         match &*self.kind {
-            "node-power" => "the host was back before it was lost, so nothing had to fail over; give a longer --hold",
+            "node-power" => {
+                "nothing had to fail over: the host ran no machine that moves, or was back before it was lost"
+            }
             _ => "the fault has shown no effect; 'journalctl -u trefoil-drill' on the node may say why",
         }
     }

@@ -62,6 +62,9 @@ pub async fn run(stage: &mut Stage, args: &RunArgs, id: RequestId, interrupts: &
     let node = planned.nodes.join(", ");
     if args.kind == Kind::NodePower {
         forecast::tell(stage, &node).await?;
+        if stage.forecast.as_ref().is_some_and(|it| it.restart == 0) {
+            note(&format!("warning: no machine of {node} would fail over, so this drill cannot pass"));
+        }
     } else {
         note("Forecast: no machine stops, and none loses data. Writes may pause for an election.");
     }

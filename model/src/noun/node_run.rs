@@ -166,10 +166,16 @@ impl NodeRun {
         match self.order.kind.is_drill() {
             _ if self.ended_at.is_none() => "running",
             _ if !self.failure.is_empty() => "failed",
-            true if self.effect_at.is_none() => "unknown",
+            true if self.effect_at.is_none() || self.lacks_failover() => "unknown",
             true => "passed",
             false => "done",
         }
+    }
+
+    /// Returns whether a host was reset, and none of its VMs runs elsewhere. Below feature level 4 that is not recorded.
+    fn lacks_failover(&self) -> bool {
+        let has_moved = |it: &DrillOutcome| it.outage_millis.is_some() && it.node != self.order.nodes.first().copied();
+        self.order.kind == RunKind::NodePower && self.fault_at.is_some() && !self.outcomes.iter().any(has_moved)
     }
 }
 

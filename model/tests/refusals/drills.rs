@@ -153,6 +153,20 @@ fn a_power_drill_passes_when_the_vm_runs_elsewhere_within_the_limit() {
 }
 
 #[test]
+fn a_power_drill_in_which_no_vm_moves_proves_nothing() {
+    let mut drill = Drill::staged(RunKind::NodePower, 0);
+    drill.lose_host();
+    drill.start_on(OTHER);
+    drill.return_host();
+    assert_eq!(drill.end(), "passed");
+    let mut run = drill.run().clone();
+    run.outcomes[0].node = Some(NODE);
+    assert_eq!(run.status(), "unknown", "its only VM has restarted in place");
+    run.outcomes.clear();
+    assert_eq!(run.status(), "unknown");
+}
+
+#[test]
 fn a_power_drill_fails_when_the_vm_has_waited_for_its_host_or_crashes_again() {
     let mut drill = Drill::staged(RunKind::NodePower, 0);
     drill.lose_host();
