@@ -156,7 +156,12 @@ fn judge(stage: &mut Stage, run: &NodeRun) {
             findings.evidence.push(format!("the cloud has seen the fault's effect, and run {} has passed", run.id))
         }
         "unknown" => findings.doubts.push(run.doubt().into()),
-        "failed" => findings.unrecovered.push(run.failure.clone()),
+        "failed" => {
+            findings.unrecovered.push(run.failure.clone());
+            if run.fault_at_millis == 0 {
+                findings.doubts.push(format!("run {} has no record that its fault began", run.id));
+            }
+        }
         _ => findings.doubts.push(format!("run {} goes on without this command", run.id)),
     }
     for outcome in &run.outcomes {

@@ -198,7 +198,8 @@ pub fn judge(findings: &Findings) -> Verdict {
 
 fn doubts(findings: &Findings, timeline: &Timeline, client: &ClientSeen, truth: bool) -> Vec<String> {
     let mut doubts = Vec::new();
-    if findings.evidence.is_empty() {
+    // This doubt prevents a pass. A failure has its own reason, and often ends a drill before its evidence is gathered.
+    if findings.evidence.is_empty() && judge(findings) != Verdict::Failed {
         doubts.push("nothing proves that the fault happened".to_owned());
     }
     if client.writes_before.done == 0 || client.reads_before.done == 0 {
@@ -334,6 +335,13 @@ pub mod tests {
         let mut seen = observed();
         seen.findings.evidence.clear();
         assert_eq!(Report::of(seen).verdict, Verdict::Unknown);
+    }
+
+    #[test]
+    fn a_failure_casts_no_doubt_on_its_fault() {
+        let findings = Findings { unrecovered: vec!["an operator has cancelled it".into()], ..Findings::default() };
+        let report = Report::of(Observed { findings, ..observed() });
+        assert_eq!((report.verdict, &report.findings.doubts), (Verdict::Failed, &vec![]));
     }
 
     #[test]
