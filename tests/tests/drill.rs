@@ -264,6 +264,8 @@ fn scheduled(up: &Up) {
     assert!(live.contains("--node h2 --accept-data-loss") && !live.contains("--tenant"), "{live}");
     let live = schedule(&["disk-full", "--calendar", "daily", "--live"]);
     assert!(String::from_utf8_lossy(&live.stderr).contains("on a live cloud it would hurt others"), "{live:?}");
+    let live = schedule(&["leader-transfer", "--calendar", calendar, "--live"]);
+    assert!(String::from_utf8_lossy(&live.stderr).contains("a run would be refused now"), "{live:?}");
     assert!(schedule(&["leader-transfer", "--calendar", calendar, "--hold", "1s"]).status.success());
 
     let list = || up.ok(&[&["drill", "schedule", "--list"], &places[..]].concat());

@@ -19,7 +19,7 @@ use super::{
     ask::{ask, tell},
     forecast::{self, VmOutcome},
     kind::Kind,
-    options::RunArgs,
+    options::{How, RunArgs},
     quorum,
     report::LossSeen,
     stage::{Stage, note},
@@ -30,14 +30,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time without an answer after which the drill is given up. A host that was reset takes less to bring its controller back.
 const SILENCE_TIMEOUT: Duration = Duration::from_mins(30);
 
-fn request(args: &RunArgs, dry_run: bool) -> StartNodeRunRequest {
+fn request(kind: Kind, how: &How, dry_run: bool) -> StartNodeRunRequest {
     let millis = |time: Duration| time.as_millis().try_into().unwrap_or(u64::MAX);
     StartNodeRunRequest {
-        kind: args.kind.name(),
-        nodes: args.how.node.iter().cloned().collect(),
-        hold_millis: millis(args.how.hold),
-        accept_data_loss: args.how.accept_data_loss,
-        max_outage_millis: args.how.max_outage.map_or(0, millis),
+        kind: kind.name(),
+        nodes: how.node.iter().cloned().collect(),
+        hold_millis: millis(how.hold),
+        accept_data_loss: how.accept_data_loss,
+        max_outage_millis: how.max_outage.map_or(0, millis),
         dry_run,
         ..Default::default()
     }
@@ -49,8 +49,8 @@ async fn start(client: &Client, id: RequestId, body: StartNodeRunRequest) -> Res
 }
 
 /// Asks whether the cloud knows the node, and whether the node allows drills. Changes nothing.
-pub async fn dry_run(client: &Client, args: &RunArgs) -> Result<NodeRun, ApiError> {
-    start(client, api::client::new_request_id(), request(args, true)).await
+pub async fn dry_run(client: &Client, kind: Kind, how: &How) -> Result<NodeRun, ApiError> {
+    start(client, api::client::new_request_id(), request(kind, how, true)).await
 }
 
 /// Tells the cost, and unless it is a rehearsal starts the run and follows it. Returns whether a person has stopped it.
@@ -58,7 +58,7 @@ pub async fn dry_run(client: &Client, args: &RunArgs) -> Result<NodeRun, ApiErro
 /// # Errors
 /// When the run is refused.
 pub async fn run(stage: &mut Stage, args: &RunArgs, id: RequestId, interrupts: &mut Interrupts) -> Result<bool> {
-    let planned = dry_run(&stage.client, args).await?;
+    let planned = dry_run(&stage.client, args.kind, &args.how).await?;
     let node = planned.nodes.join(", ");
     if args.kind == Kind::NodePower {
         forecast::tell(stage, &node).await?;
@@ -77,7 +77,7 @@ pub async fn run(stage: &mut Stage, args: &RunArgs, id: RequestId, interrupts: &
         stage.findings.doubts.extend(planned.warnings.iter().map(|why| format!("it would be refused: {why}")));
         return Ok(false);
     }
-    let run = start(&stage.client, id, request(args, false)).await?;
+    let run = start(&stage.client, id, request(args.kind, &args.how, false)).await?;
     let (at, _) = stage.begin_fault(&node, &fault);
     stage.say(&format!("the cloud stages it as run {0}; 'trefoil node runs {0} --cancel' ends it", run.id));
     let (run, is_stopped) = follow(stage, run, interrupts).await;

@@ -70,7 +70,7 @@ pub async fn all(args: &RunArgs, global: &Global) -> Result<(Vec<Report>, Vec<St
     let is_live_fault = args.how.is_live_fault(args.kind);
     if is_live_fault {
         // This refuses a node that is unknown, or allows no drills.
-        live::dry_run(&client, args).await?;
+        live::dry_run(&client, args.kind, &args.how).await?;
     }
     check::health(args.kind, is_live_fault, &client).await?;
     let only = match args.how.live && !is_live_fault {
@@ -261,7 +261,7 @@ async fn settled(args: &RunArgs, client: &Client) -> Result<()> {
             if !is_live_fault {
                 return check::machines(args.kind, client).await;
             }
-            let obstacle = live::dry_run(client, args).await?.warnings.pop();
+            let obstacle = live::dry_run(client, args.kind, &args.how).await?.warnings.pop();
             obstacle.filter(|_| !args.rehearsal).map_or(Ok(()), |why| Err(check::refused(why)))
         };
         match well.await {

@@ -10,7 +10,10 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use api::error::{ApiError, ErrorCode};
+use api::{
+    client::Client,
+    error::{ApiError, ErrorCode},
+};
 use clap::{Args, ValueEnum};
 use cli::{
     arguments::Global,
@@ -19,7 +22,7 @@ use cli::{
 };
 use serde::Serialize;
 
-use super::{check, kept, kind::Kind, options::How};
+use super::{check, kept, kind::Kind, live, options::How, stage::note};
 
 pub const EXAMPLES: &str = "\
 Examples:
@@ -125,6 +128,12 @@ pub async fn schedule(args: ScheduleArgs, global: &Global, format: Format) -> Re
             || units.iter().map(|(path, text)| format!("# {}\n{text}", path.display())).collect::<Vec<_>>().join("\n");
         return Ok(output::print(format, &schedule, text)?);
     }
+    // The cloud raises no alert for a run that it refuses, so a mistake is told while a person is there.
+    if args.how.live
+        && let Err(error) = check_permission(kind, &args.how, global).await
+    {
+        note(&format!("warning: a run would be refused now: {error:#}"));
+    }
     // A running timer counts from its last run, so another calendar could be due at once. This fails if it is not loaded.
     let _ = systemd(&args.units, &["stop", &name(kind, "timer")]);
     for (path, text) in &units {
@@ -139,6 +148,18 @@ pub async fn schedule(args: ScheduleArgs, global: &Global, format: Format) -> Re
             timer.display()
         )
     })?)
+}
+
+/// Asks a live cloud whether it would take the drill now. Changes nothing.
+async fn check_permission(kind: Kind, how: &How, global: &Global) -> Result<()> {
+    let config = Config::load(global)?;
+    let client = Client::new(&config.endpoints, &config.ca_pem, &config.token)?.with_deadline(global.timeout);
+    if !how.is_live_fault(kind) {
+        check::allowed(kind, &client, &config.tenant).await?;
+    } else if let Some(why) = live::dry_run(&client, kind, how).await?.warnings.pop() {
+        return Err(check::refused(why).into());
+    }
+    Ok(())
 }
 
 fn list(args: &ScheduleArgs) -> Result<Vec<Schedule>> {
