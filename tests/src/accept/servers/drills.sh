@@ -33,6 +33,7 @@ begin() {
   [ -n "${target:-}" ] || await is_whole
   host=$(leader)
   case $1 in agent-hang | node-power) host=$(host_of "${target:-victim}") node=(--node "rack$host") ;; esac
+  : >"$dir/drill.log"
   ip netns exec "$switch" "$TREFOIL_BIN" drill run "$@" "${node[@]}" --live --output json >"$dir/drill.json" 2>"$dir/drill.log" &
   client=$!
 }
@@ -48,7 +49,8 @@ ends_as() {
   wait "$client" || status=$?
   why=$(result '*run["broken"], *run["unrecovered"], *run["doubts"]') || fail "$(<"$dir/drill.log")"
   says "^$1 $1 .*($2)" echo "$(result 'it["verdict"], it["status"]') $why" || fail "not $1 for '$2': $why $(<"$dir/drill.log")"
-  [[ "$1$status" =~ ^(passed0|failed1)$ ]] || fail "$1 with status $status"
+  [[ "$1$status" =~ ^(passed0|failed1|unknown6)$ ]] || fail "$1 with status $status"
+  [[ $1 != failed || $why != *'nothing proves'* ]] || fail "$why"
   [ -z "$why" ] || tell "    $1: $why"
 }
 
@@ -69,6 +71,7 @@ ends_fault() {
 }
 
 cancel() { t node runs "$(field 'it["runs"][0]["id"]' node runs)" --cancel; }
+raises_no_alert() { ! says "Run $(result 'it["id"]') " t alert list --output json || fail "a cancel has raised an alert: $(t alert list)"; }
 
 drills_pass() {
   local drill before probe pair
@@ -94,7 +97,77 @@ drills_cancelled() {
     begin "$drill" --hold 10m
     ends_fault "$drill" cancel
     ends_as failed cancelled
+    raises_no_alert
   done
+}
+
+# The cancels come before, while and after the host asks for its first lease. systemd's journal says whether the fault was staged.
+drills_cancelled_early() {
+  local target=victim delay run began_at stops count='journalctl -u trefoil-agent | grep -c SIGSTOP || true'
+  await is_whole
+  for delay in 0 0.2 0.4 0.6 0.9; do
+    begin agent-hang --hold 10m
+    stops=$(on "$host" "$count")
+    until grep -q "rack$host: fault" "$dir/drill.log"; do kill -0 "$client" || fail "$(<"$dir/drill.log")"; sleep 0.02; done
+    run=$(sed -n 's/.*stages it as run \([0-9]*\);.*/\1/p' "$dir/drill.log")
+    sleep $delay
+    began_at=$(field 'it["fault_at_millis"]' node runs "$run" --cancel)
+    ends_as failed cancelled
+    stops=$(($(on "$host" "$count") - stops))
+    tell "  cancelled $delay s into the stage: granted at $began_at, staged $stops times"
+    ((began_at > 0 || stops == 0)) || fail 'the fault was staged after its cancel'
+    ! is_staged "$host" agent-hang || fail 'the fault outlasts its run'
+    raises_no_alert
+  done
+}
+
+drills_lose_their_client() {
+  local before
+  before=$(inventory)
+  begin agent-hang --hold 10m
+  await has_effect
+  kill -HUP "$client"
+  refused 'is under way|may not go down|does not answer' t drill run leader-kill --live
+  ends_fault agent-hang kill -TERM "$client"
+  ends_as failed cancelled
+  begin controller-partition --hold 10m
+  await has_effect
+  kill -KILL "$client"
+  on "$host" 'systemctl restart trefoil-agent'
+  ends_fault controller-partition cancel
+  refused cancelled t node runs "$(field 'it["runs"][0]["id"]' node runs)" --wait
+  says 'a drill was killed' t drill run leader-kill --live --rehearsal || fail 'the next drill has found nothing'
+  [ "$(inventory)" = "$before" ] || fail "the drills have left something: $(inventory)"
+}
+
+drills_without_their_fault() {
+  local i
+  begin leader-kill --hold 10m
+  ends_fault leader-kill on "$host" 'systemctl start trefoil-controller'
+  ends_as failed 'answers again'
+  for i in 1 2 3; do
+    # shellcheck disable=SC2016
+    printf '#!/bin/sh\ncase "$*" in *trefoil-drill*) exit 1 ;; esac\nexec /usr/sbin/nft "$@"\n' |
+      install /dev/stdin "$dir/$i/root/usr/local/sbin/nft"
+  done
+  begin controller-partition
+  ends_as failed 'could not be staged'
+  # An agent may be about to run the file.
+  for i in 1 2 3; do ln -sf /usr/sbin/nft "$dir/$i/root/usr/local/sbin/nft"; done
+}
+
+# systemd on another server runs the drill, as the manual says.
+a_scheduled_drill_of_an_empty_host_proves_nothing() {
+  local empty other
+  await is_whole
+  empty=$(printf '%s\n' 1 2 3 | grep -vx -e "$(host_of victim)" -e "$(host_of writer)" | head -n 1)
+  other=$((empty % 3 + 1))
+  says 'would be refused now' on $other 'trefoil drill schedule node-power --calendar yearly --live --node rack9' || fail 'no warning'
+  on $other "trefoil drill schedule node-power --calendar yearly --live --node rack$empty"
+  on $other '! systemctl start trefoil-drill-node-power'
+  says 'nothing had to fail over' on $other 'journalctl -u trefoil-drill-node-power' || fail "$(on $other 'journalctl -u trefoil-drill-node-power')"
+  says 'node-power .* unknown' on $other 'trefoil drill schedule --list' || fail 'the result is not kept'
+  on $other 'trefoil drill schedule node-power --remove'
 }
 
 # Each drill meets a second failure, so the cloud lacks what the drill is to prove.
@@ -177,13 +250,16 @@ drills_tell_the_cost() {
 
 drills() {
   local faults=(leader-kill controller-partition agent-hang node-power)
-  allow_drills
   drills_pass "${faults[@]}"
   drills_cancelled "${faults[@]}"
+  drills_cancelled_early
   drills_beside_a_failure "${faults[@]}"
+  drills_lose_their_client
+  drills_without_their_fault
   drills_ended_on_the_host
   agent_hang_fails_without_a_guard
   controller_partition_fails_without_a_majority
   backup_restore_fails_for_a_disk_that_does_not_boot
+  a_scheduled_drill_of_an_empty_host_proves_nothing
   drills_tell_the_cost
 }

@@ -1,6 +1,7 @@
 #!/bin/bash
 # One story on three servers whose Ceph `trefoil setup` has made. Their disks are files: debian13.sh has LVM.
 #   three.sh demo|interrupted|power|later-days|fourth|drills
+#   three.sh drills FUNCTION [DRILL...]      one part of drills.sh
 # Lines that begin with `==` tell the story. Status 3: skipped.
 # shellcheck source=tests/src/accept/machines.sh
 . "$(dirname "$0")/../machines.sh"
@@ -251,7 +252,8 @@ case $1 in
   drills)
     # shellcheck source=tests/src/accept/servers/drills.sh
     . "$here/servers/drills.sh"
-    drills
+    allow_drills
+    "${2:-drills}" "${@:3}"
     ;;
   *) fail "no story $1" ;;
 esac
