@@ -7,6 +7,7 @@ use api::{
     defaults::REHEARSAL_MILLIS,
     error::ErrorCode,
     proto::{Image, NamedRef, RehearseBackupRequest, Vm},
+    status::HealthState,
 };
 use cli::moment::moment_text;
 use tokio::time::{Instant, sleep};
@@ -57,6 +58,10 @@ async fn rehearse(stage: &mut Stage, vm: &Vm) -> Result<()> {
             ask!(stage.client, get_image, NamedRef { tenant: tenant.clone(), name: begun.id.clone(), stale: false })?;
         if image.rehearsal.is_none() || image.rehearsed != begun.rehearsed {
             break image;
+        }
+        // The host finds damage when it reads the backup, and would then wait for a good copy until the rehearsal expires.
+        if let Some(health) = image.health.as_ref().filter(|it| it.state() == HealthState::Down) {
+            bail!("{} cannot be read: {}", image.name, health.reason);
         }
         if image.rehearsal.is_some_and(|it| it.node.is_empty()) && asked.elapsed() > PLACEMENT_TIMEOUT {
             bail!("no host has the capacity to boot its backup {}", image.name);

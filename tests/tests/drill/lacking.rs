@@ -117,3 +117,31 @@ fn backup_restore_fails_without_a_backup_or_the_capacity_to_boot_it() {
     assert!(failure(&up, &drill, "all is well", cordon).contains("no host has the capacity"));
     assert_eq!(inventory(&up), before);
 }
+
+#[test]
+#[ignore = "make test-long PART=drills"]
+fn backup_restore_fails_at_once_if_each_copy_is_damaged() {
+    let up = Up::begin();
+    furnish(&up);
+    up.typed("parameter set drill web");
+    up.typed("backup create web --wait");
+    let deadline = Instant::now() + PATIENCE;
+    let backup = loop {
+        let all = up.typed("image list");
+        let is_complete = |it: &&Value| it["backup_of_name"] == "web" && it["health"]["state"] == "ok";
+        if let Some(backup) = all["images"].as_array().unwrap().iter().find(is_complete) {
+            break backup.clone();
+        }
+        assert!(Instant::now() < deadline, "the backup does not get its copies: {all}");
+        std::thread::sleep(Duration::from_millis(100));
+    };
+    for host in backup["replicas"].as_array().unwrap() {
+        let file = up.dir.join(host.as_str().unwrap()).join("data/images").join(backup["digest"].as_str().unwrap());
+        let mut bytes = fs::read(&file).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        fs::remove_file(&file).unwrap();
+        fs::write(&file, bytes).unwrap();
+    }
+    let why = failure(&up, &["backup-restore", "--live", "--hold", "1s"], "all is well", || {});
+    assert!(why.contains("cannot be read"), "{why}");
+}
