@@ -36,6 +36,8 @@ pub struct Tool<'a> {
     pub program: &'a str,
     pub arguments: Vec<String>,
     pub input: String,
+    /// Gets an output that may be too large for memory. [`Ended::stdout`] is then empty.
+    pub output: Option<&'a File>,
     /// Files that the program opens by [`path_of`].
     pub files: Vec<&'a File>,
     pub user: Option<User>,
@@ -79,7 +81,8 @@ impl Tool<'_> {
         self.must_end(Instant::now())?;
         let (stdout, stderr) = (in_memory(b"")?, in_memory(b"")?);
         let mut command = self.command();
-        command.stdin(in_memory(self.input.as_bytes())?).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
+        let output = self.output.unwrap_or(&stdout).try_clone()?;
+        command.stdin(in_memory(self.input.as_bytes())?).stdout(output).stderr(stderr.try_clone()?);
         let not_started = |e: io::Error| if e.kind() == io::ErrorKind::NotFound { Cut::NotInstalled } else { e.into() };
         let mut child = command.spawn().map_err(not_started)?;
         let status = self.wait(&mut child, [&stdout, &stderr]).inspect_err(|_| {
