@@ -37,7 +37,7 @@ pub struct ScheduleArgs {
     /// All machines of the tenant that have no schedule of their own, also later ones
     #[arg(long)]
     all: bool,
-    /// A volume by itself, attached or not; its backups are always full ones
+    /// A volume by itself, attached or not
     #[arg(long, conflicts_with_all = ["full_every", "follow_tenant"])]
     volume: Option<String>,
     /// With --volume: whether the backups of its machine leave it out

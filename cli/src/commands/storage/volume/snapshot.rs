@@ -26,8 +26,7 @@ use crate::{
 pub enum SnapshotCommand {
     /// Takes a snapshot of a volume, also while its machine runs
     ///
-    /// A snapshot in Ceph is lost with its pool; 'volume backup' makes a copy that is not. To go back to a snapshot, create a
-    /// volume from it.
+    /// A snapshot in Ceph is lost with its pool; 'volume backup' makes a copy that is not. 'volume revert' goes back to a snapshot.
     #[command(after_help = "Example:\n  trefoil volume snapshot create db before-upgrade")]
     Create {
         /// Name or id of the volume
