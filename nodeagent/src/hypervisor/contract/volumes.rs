@@ -87,6 +87,13 @@ fn a_local_volume_needs_no_release(side: &Side) {
     assert_eq!((next.parent, next.parts.disks.len()), (Some(full.digest), 0), "the machine's increments go on");
     let next = side.keep(&next);
     assert_eq!(copy(Some(&next)).parent, Some(next.digest), "also beside a volume in Ceph");
+    let both = |parent| v.back_up(vm, &[&db], &spec.disks, Extent::Disks, parent, &job()).expect("back up");
+    let first = side.keep(&both(None));
+    let second = both(Some(&first));
+    assert_eq!(second.parent, Some(first.digest), "the volume's writes are tracked too");
+    let second = side.keep(&second);
+    assert_eq!(v.resize(vm, db.volume, 2 * BYTES), Ok(true));
+    assert_eq!(both(Some(&second)).parent, None, "it has grown before its row says so");
     h.remove(vm).expect("remove");
     assert!(side.file(&db).exists(), "a volume outlasts its guest");
 }

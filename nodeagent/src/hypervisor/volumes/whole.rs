@@ -143,7 +143,7 @@ impl Volumes<'_> {
 }
 
 impl Draft<'_> {
-    /// Returns `None` if a pool has lost the start of its increment after the other disks have become increments.
+    /// Returns `None` if a disk turns out to need a full copy after the others have become increments.
     fn make(&self, mut link: Option<Link>) -> Outcome<Option<Backup>> {
         let (host, job) = (&self.host, self.job);
         let (local, in_ceph): (Vec<&DesiredVolume>, Vec<_>) = self.volumes.iter().partition(|it| it.pool.is_local());
@@ -152,6 +152,11 @@ impl Draft<'_> {
         link.take_if(|_| !closed.is_empty() || self.extent != Extent::Disks);
         let copied = self.copy_guest(&open, link)?;
         link.take_if(|_| !copied.is_increment);
+        // A volume may have grown before the assignment, and so the key, has its new size.
+        let has_grown = |it: &&DesiredVolume| qcow2::virtual_bytes(&self.file_of(it)).is_ok_and(|now| now > it.bytes);
+        if link.is_some() && open.iter().any(has_grown) {
+            return Ok(None);
+        }
         for volume in closed {
             let image = host.image(volume.volume, volume.pool, volume.file_epoch);
             host.pool(volume.pool)?.copy(&image, &self.file_of(volume), job)?;
