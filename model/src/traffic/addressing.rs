@@ -113,7 +113,8 @@ impl State {
 
     fn may_forward(&self, vm: &Vm, nic: &Nic, ip: Ipv4Addr) -> bool {
         let is_foreign = self.network_of(nic).is_some_and(|it| !it.range.contains(ip)) && !ip.is_link_local();
-        is_foreign && !ip.is_unspecified() && self.forwards_at(vm, nic).iter().any(|range| range.contains(ip))
+        let is_unicast = !ip.is_unspecified() && ip.octets()[0] < 224;
+        is_foreign && is_unicast && self.forwards_at(vm, nic).iter().any(|range| range.contains(ip))
     }
 
     /// Explains traffic that a neighbour of `to` sends under a virtual IP or for somebody else. `None` if none may use that address.

@@ -17,7 +17,7 @@ use super::{
     super::sockets::Place,
     cloud::{BLUE, Cloud, GREEN, HOSTS, host_of},
     probes::Prober,
-    site::{Site, set},
+    site::{Gateway, Site, set},
 };
 
 const VIRTUAL: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 254);
@@ -217,8 +217,8 @@ fn only_holders_use_a_virtual_ip_and_a_router_is_nobody_in_its_network() {
     [DEFAULT, APP].into_iter().for_each(|group| trial.allow(group, &[("all", Sender::Anyone)]));
     trial.forward(BLUE, "0.0.0.0/0");
     assert!(trial.forges(one, VIRTUAL, STRANGER) && trial.forges(ROUTER, [192, 168, 9, 9].into(), one));
-    let (gateway, metadata) = ([10, 0, 0, 1].into(), [169, 254, 169, 254].into());
-    let of_router = [VIRTUAL, trial.ip(STRANGER), gateway, metadata].map(|ip| (ROUTER, ip, two));
+    let (gateway, metadata, transit) = ([10, 0, 0, 1].into(), [169, 254, 169, 254].into(), [240, 0, 0, 1].into());
+    let of_router = [VIRTUAL, trial.ip(STRANGER), gateway, metadata, transit].map(|ip| (ROUTER, ip, two));
     for (vm, ip, to) in
         [(STRANGER, VIRTUAL, one), (STRANGER, VIRTUAL, two), (STRANGER, BEHIND, one)].into_iter().chain(of_router)
     {
@@ -227,4 +227,28 @@ fn only_holders_use_a_virtual_ip_and_a_router_is_nobody_in_its_network() {
     trial.cloud.done(Command::Vm(VmCommand::SetGroups { vm: one, groups: vec![] }));
     trial.site.assign(&trial.cloud);
     assert!(!trial.forges(one, VIRTUAL, STRANGER), "a former holder");
+}
+
+#[test]
+#[ignore = "make test-long PART=agent"]
+fn the_gateway_neither_hears_nor_remembers_a_forwarded_sender() {
+    let Some(mut trial) = Trial::new() else { return };
+    trial.forward(BLUE, "0.0.0.0/0");
+    let (router, gateway) = (&trial.site.guests[&ROUTER], Gateway(trial.site.host(HOSTS[1]), BLUE));
+    let read = |file: &str| {
+        let path = format!("/proc/thread-self/net/{file}");
+        gateway.enter(move || std::fs::read_to_string(path)).expect("a file of the gateway")
+    };
+    let icmp = || read("snmp").lines().filter(|line| line.starts_with("Icmp:")).collect::<String>();
+    // Returns whether the gateway has got a ping by broadcast, and whether it knows the sender after an ARP request.
+    let call = |from: Ipv4Addr| {
+        let before = icmp();
+        router.shell(&format!(
+            "ip neighbour replace 10.0.0.1 lladdr ff:ff:ff:ff:ff:ff dev eth0
+             busybox arping -q -c1 -w1 -s {from} -I eth0 10.0.0.1 || true
+             busybox ping -q -c1 -W1 -I {from} 10.0.0.1 || true"
+        ));
+        (icmp() != before, read("arp").contains(&format!("{from} ")))
+    };
+    assert_eq!([BEHIND, trial.ip(ROUTER)].map(call), [(false, false), (true, true)]);
 }
