@@ -126,9 +126,10 @@ impl State {
         nic: &'a Nic,
     ) -> impl Iterator<Item = (IpRange, NextHop, Ipv4Addr)> + use<'a> {
         let routes = self.networks.get(&nic.network).into_iter().flat_map(|row| &row.addressing.routes);
-        // Only the first NIC has a default route.
-        let routes =
-            routes.filter(move |(range, _)| range.prefix > 0 || vm.nics.first().is_some_and(|it| it.mac == nic.mac));
+        // Only the first NIC has a default route. A director keeps its own, by which it answers at its floating IP.
+        let takes_default =
+            move || vm.nics.first().is_some_and(|it| it.mac == nic.mac) && self.directed_by(vm.id).is_none();
+        let routes = routes.filter(move |(range, _)| range.prefix > 0 || takes_default());
         routes.filter_map(move |(range, via)| {
             let ip = match *via {
                 NextHop::Vm(id) => self.guest_in(nic.network, id).filter(|_| id != vm.id)?.1.ip,

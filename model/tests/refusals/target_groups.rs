@@ -230,3 +230,16 @@ fn the_former_group_of_a_listener_keeps_its_connections_for_its_drain_time() {
     cloud.done(Command::TargetGroup(TargetGroupCommand::Delete { group: WEB }));
     assert_eq!(cloud.state.balancers().get(&LB).unwrap().former_groups().count(), 0);
 }
+
+#[test]
+fn a_director_gets_the_networks_routes_but_keeps_its_default_route() {
+    let mut cloud = cloud();
+    cloud.done(Command::Cloud(CloudCommand::RaiseLevel { level: level::TRAFFIC }));
+    for range in ["0.0.0.0/0", "192.168.0.0/16"] {
+        let change = AddressingChange::SetRoute { range: range.parse().unwrap(), via: Some(NextHop::Vm(VM)) };
+        cloud.done(Command::Network(NetworkCommand::ChangeAddressing { network: NetworkId(1), change }));
+    }
+    let networks = cloud.state.assignment(NodeId(2)).unwrap().networks;
+    let ranges: Vec<_> = networks[0].nics[0].routing.routes.iter().map(|(range, _)| range.to_string()).collect();
+    assert_eq!(ranges, ["192.168.0.0/16"]);
+}
