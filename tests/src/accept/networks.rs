@@ -42,7 +42,7 @@ pub fn lines() -> Vec<Line> {
             connections_cost()
         ),
         line!(
-            "CPU time of a small packet behind 450 rules, beside 2; of a guest with 59,000 flows, beside none",
+            "CPU time of a small packet behind 450 rules, beside 2; of a guest with 59,000 flows, beside none; of one with 230 virtual IPs, 14 ranges and 14 routes",
             "at most 2 each",
             limits_cost()
         ),
@@ -126,7 +126,7 @@ fn connections_cost() -> Seen {
 }
 
 fn limits_cost() -> Seen {
-    at_most_twice(&figures::<4>(&agents_tests(false, &["--ignored", "limits_cost"])))
+    at_most_twice(&figures::<6>(&agents_tests(false, &["--ignored", "limits_cost"])))
 }
 
 /// Judges pairs of times: far from a limit, and near it.

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use model::{DesiredNetwork, DesiredNic, Rule, SecurityGroupId, Sender, Traffic};
+use model::{DesiredNetwork, DesiredNic, IpRange, Rule, SecurityGroupId, Sender, Traffic};
 use nix::time::{ClockId, clock_gettime};
 
 use super::{
@@ -134,10 +134,11 @@ fn groups_cost() {
 
 /// Prints the time of a small packet that the first of a guest's rules admits, then that of one for the last of 450: nine tenths of
 /// five full groups. Then the same for a guest that has opened no other connection, and for one that has opened 59,000 of 65,535.
+/// Then for an ordinary guest, and for one that holds 230 virtual IPs, forwards 14 ranges and has 14 routes.
 #[test]
 #[ignore = "measures time, which a busy machine distorts: make accept PART=networks"]
 fn limits_cost() {
-    let Some(hosts) = lab::<4>() else { return };
+    let Some(hosts) = lab::<6>() else { return };
     let last = [
         Rule { traffic: WEB, from: Sender::Anyone },
         Rule { traffic: Traffic::Udp { first: 9, last: 9 }, from: Sender::Anyone },
@@ -149,6 +150,13 @@ fn limits_cost() {
         let mut desired = network(5, 2, if at == 1 { &many } else { &last });
         // What the sender lets in is not recorded.
         desired.nics[0].lets_in.clear();
+        if at == 5 {
+            let ranges =
+                |second: u8| (0..14).map(move |third| IpRange { first: [172, second, third, 0].into(), prefix: 24 });
+            desired.nics[0].allowed_ips.extend((20..250).map(ip));
+            desired.nics[0].routing.forwards = ranges(16).collect();
+            desired.nics[0].routing.routes = ranges(17).map(|range| (range, ip(12))).collect();
+        }
         host.ensure(&[desired]);
     }
     let pairs = hosts.each_ref().map(Pair::on);

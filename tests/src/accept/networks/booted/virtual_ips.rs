@@ -6,6 +6,7 @@ const VIRTUAL: &str = "10.0.0.254";
 const TAKEOVERS: usize = 20;
 /// Three advertisements of a second, and the skew of priority 100 (RFC 3768).
 const VRRP_SECONDS: f64 = 3.0 + (256.0 - 100.0) / 256.0;
+/// Returns when keepalived listens, because VRRP's time counts only from then.
 const START: &str = "cat >/tmp/vrrp.conf <<END
 vrrp_instance api {
   state BACKUP
@@ -18,8 +19,9 @@ vrrp_instance api {
   }
 }
 END
-chmod 644 /tmp/vrrp.conf; rm -f /run/keepalived.pid /run/vrrp.pid
-setsid /usr/sbin/keepalived --vrrp -n -l -f /tmp/vrrp.conf </dev/null >/tmp/vrrp.log 2>&1 &";
+chmod 644 /tmp/vrrp.conf; rm -f /run/keepalived.pid /run/vrrp.pid /tmp/vrrp.log
+setsid /usr/sbin/keepalived --vrrp -n -l -f /tmp/vrrp.conf </dev/null >/tmp/vrrp.log 2>&1 &
+for try in $(seq 100); do grep -q 'BACKUP STATE' /tmp/vrrp.log && break; usleep 200000; done";
 /// Ends keepalived without its farewell, so that the other guest has to notice the silence.
 const CRASH: &str = "killall -STOP keepalived; killall -KILL keepalived; ip address del 10.0.0.254/24 dev eth0";
 const PING: &str =
