@@ -125,6 +125,9 @@ fn connections_cost() {
         || many.shell("cat /proc/sys/net/netfilter/nf_conntrack_count").trim().parse::<u32>().unwrap() >= 19_000;
     assert!(are_tracked());
     held.clear();
+    // `connect` tries all even ports first. Of the usual range, 14,116 connections to one server use those up.
+    let widen = || std::fs::write("/proc/sys/net/ipv4/ip_local_port_range", "1024 65535");
+    guests.iter().for_each(|guest| guest.within(widen).unwrap());
     held.extend([(0, 100), (1, 19_000)].map(|(at, count)| fill(&guests[at], new.underlay, &far, count)));
     assert_eq!(held[1].len(), 19_000);
     for at in (0..2).cycle().take(2 * ROUNDS as usize) {
