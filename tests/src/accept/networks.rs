@@ -42,7 +42,7 @@ pub fn lines() -> Vec<Line> {
             connections_cost()
         ),
         line!(
-            "CPU time of a small packet behind 450 rules, beside 2; of a guest with 59,000 flows, beside none; of one with 230 virtual IPs, 14 ranges and 14 routes",
+            "CPU time of a small packet behind 450 rules for its port, beside 2; of a guest with 59,000 flows, beside none; of one with 230 virtual IPs, 14 ranges and 14 routes",
             "at most 2 each",
             limits_cost()
         ),

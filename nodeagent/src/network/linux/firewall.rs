@@ -39,7 +39,7 @@ use std::{
 };
 
 use model::{
-    Outside, Rule, Sender, Traffic,
+    IpRange, Outside, Rule, Sender, Traffic,
     assignment::{DesiredNetwork, DesiredNic},
 };
 
@@ -68,6 +68,8 @@ mod vip;
 
 /// The network id used in the names of chains and sets that all networks share. No real network has this id.
 const SHARED: u64 = 0;
+/// Fewer ranges are compared about as fast as a set is searched.
+const MIN_SET_RANGES: usize = 8;
 
 /// Maps and sets that all networks share, by family. A map with a size is a plain hash table, which is faster.
 const MAPS: &[(&str, &str)] = &[
@@ -157,13 +159,13 @@ fn wanted(names: &Names, desired: &DesiredNetwork, mtu: u32) -> Vec<Piece> {
         let mut rules = Vec::from_iter(limit(nic.rates.in_mbit));
         rules.extend(limits.admits.into_iter().chain(vips.admits));
         let (services, others): (Vec<_>, Vec<_>) = nic.lets_in.iter().partition(|rule| is_service(&rule.traffic));
-        rules.extend(services.into_iter().filter_map(|rule| let_in(rule, group)));
+        rules.extend(let_all_in(&services, group));
         rules.push("iifname \"tfg*\" accept".into());
         // Reply rules come before broad allow rules. So a connection stays tracked when a broad rule that also allows it is
         // removed.
         rules.extend(opened.iter().flat_map(Opened::replies));
         rules.extend(provider::let_in(desired));
-        rules.extend(others.into_iter().filter_map(|rule| let_in(rule, group)));
+        rules.extend(let_all_in(&others, group));
         rules.extend(ipv6::let_in(desired, nic));
         rules.extend(ALWAYS.map(String::from));
         let served = format!("served_{}_{tap}", names.network.0);
@@ -333,6 +335,28 @@ fn from_peers_only(peers: &[IpAddr]) -> Vec<String> {
     }
     rules.push("drop".into());
     rules
+}
+
+/// Works like [`let_in`] for sorted rules. Many ranges with the same traffic become one set, because each packet passes the rules.
+fn let_all_in(rules: &[&Rule], group: impl Fn(model::SecurityGroupId) -> Option<String>) -> Vec<String> {
+    let range = |rule: &Rule| match rule.from {
+        Sender::Range { first, prefix } => Some(IpRange { first, prefix }),
+        _ => None,
+    };
+    let mut texts = Vec::new();
+    for run in rules.chunk_by(|a, b| a.traffic == b.traffic && range(a).is_some() && range(b).is_some()) {
+        if run.len() < MIN_SET_RANGES {
+            texts.extend(run.iter().filter_map(|rule| let_in(rule, &group)));
+            continue;
+        }
+        let mut ranges: Vec<IpRange> = run.iter().filter_map(|rule| range(rule)).collect();
+        ranges.sort_unstable();
+        // The kernel refuses a range that lies within another.
+        ranges.dedup_by(|later, earlier| earlier.contains(later.first));
+        let ranges: Vec<String> = ranges.iter().map(ToString::to_string).collect();
+        texts.push(format!("{}ip saddr {{ {} }} accept", matched(&run[0].traffic), ranges.join(", ")));
+    }
+    texts
 }
 
 /// `group` returns the name of the set with a security group's addresses.

@@ -31,6 +31,22 @@ fn what_a_guest_may_not_send() {
 }
 
 #[test]
+fn many_ranges_at_one_port_are_one_set_without_overlaps() {
+    let rule =
+        |traffic: &str, from: &str| Rule { traffic: traffic.parse().unwrap(), from: Sender::range(from).unwrap() };
+    let mut rules: Vec<_> = (0..6).map(|third| rule("tcp/22", &format!("10.1.{third}.0/24"))).collect();
+    rules.extend([rule("tcp/22", "10.1.0.0/22"), rule("tcp/22", "192.0.2.7/32"), rule("tcp/23", "10.2.0.0/16")]);
+    rules.sort_unstable();
+    assert_eq!(
+        let_all_in(&Vec::from_iter(&rules), |_| None),
+        [
+            "tcp dport 22 ip saddr { 10.1.0.0/22, 10.1.4.0/24, 10.1.5.0/24, 192.0.2.7/32 } accept",
+            "tcp dport 23 ip saddr 10.2.0.0/16 accept",
+        ]
+    );
+}
+
+#[test]
 fn only_what_has_changed_is_told_to_the_kernel() {
     let names = Names::of(CloudTag(*b"test"), NetworkId(5));
     let mut desired = contract::desired(5, &[11, 12], &["fd00::12".parse().unwrap()]);

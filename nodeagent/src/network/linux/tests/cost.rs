@@ -132,8 +132,8 @@ fn groups_cost() {
     measure(&pairs, PACKETS, Pair::small_packets);
 }
 
-/// Prints the time of a small packet that the first of a guest's rules admits, then that of one for the last of 450: nine tenths of
-/// five full groups. Then the same for a guest that has opened no other connection, and for one that has opened 59,000 of 65,535.
+/// Prints the time of a small packet that the first of a guest's rules admits, then that of one for the last of 450 at its port: nine
+/// tenths of five full groups. Then the same for a guest that has opened no other connection, and for one that has opened 59,000 of 65,535.
 /// Then for an ordinary guest, and for one that holds 230 virtual IPs, forwards 14 ranges and has 14 routes.
 #[test]
 #[ignore = "measures time, which a busy machine distorts: make accept PART=networks"]
@@ -143,7 +143,7 @@ fn limits_cost() {
         Rule { traffic: WEB, from: Sender::Anyone },
         Rule { traffic: Traffic::Udp { first: 9, last: 9 }, from: Sender::Anyone },
     ];
-    let range = |at: u32| Sender::Range { first: (0xc000_0000 + (at << 8)).into(), prefix: 24 };
+    let range = |at: u32| Sender::Range { first: (0xc000_0000 + (at << 9)).into(), prefix: 24 };
     let others = (0..448).map(|at| Rule { traffic: last[1].traffic, from: range(at) });
     let many: Vec<_> = others.chain(last).collect();
     for (at, host) in hosts.iter().enumerate() {
