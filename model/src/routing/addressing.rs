@@ -1,6 +1,9 @@
 //! What follows for each NIC from its network's virtual IPs, forwarded ranges and routes (ADR 0144).
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -63,7 +66,11 @@ impl State {
 
     /// Iterates over the virtual IPs that a NIC may take.
     pub fn virtual_ips_at<'a>(&'a self, vm: &'a Vm, nic: &Nic) -> impl Iterator<Item = &'a VirtualIp> + use<'a> {
-        self.virtual_ips_in(nic.network).iter().filter(move |row| self.may_hold_address(vm, &row.holders))
+        let (rows, mut own) = (self.virtual_ips_in(nic.network), Vec::new());
+        if !rows.is_empty() && !vm.ghost && self.directed_by(vm.id).is_none() {
+            own.extend(self.groups_of(vm).map(|group| Holder::Group(group.id)).chain([Holder::Vm(vm.id)]));
+        }
+        rows.iter().filter(move |row| own.iter().any(|holder| row.holders.binary_search(holder).is_ok()))
     }
 
     /// Returns the guests that may take a virtual IP with these holders. For a group, it looks at all VMs of the network.
@@ -104,8 +111,10 @@ impl State {
             Holder::Vm(id) => Some(Sender::Range { first: self.guest_in(nic.network, id)?.1.ip, prefix: 32 }),
             Holder::Group(id) => self.security_groups.contains(&id).then_some(Sender::Group(id)),
         };
-        let senders = self.virtual_ips_at(vm, nic).flat_map(|row| &row.holders).filter_map(sender);
-        senders.map(|from| Rule { traffic: VRRP, from }).collect()
+        // Virtual IPs mostly share their holders, and each is looked up only once.
+        let lists: BTreeSet<&Vec<Holder>> = self.virtual_ips_at(vm, nic).map(|row| &row.holders).collect();
+        let holders: BTreeSet<&Holder> = lists.into_iter().flatten().collect();
+        holders.into_iter().filter_map(sender).map(|from| Rule { traffic: VRRP, from }).collect()
     }
 
     /// Works like [`State::vrrp_rules`], for a NIC whose groups limit what it sends.
