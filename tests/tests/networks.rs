@@ -1,6 +1,10 @@
 //! Tests addresses, security groups and the hosts' own networks, through the command line.
 
-use testkit::test_cloud::{TestCloud, until};
+use testkit::{
+    cluster::turn,
+    test_cloud::{TestCloud, until},
+};
+use tests::accept::networks::run_story;
 
 #[tokio::test]
 async fn a_floating_ip_goes_from_machine_to_machine_and_back_into_the_pool() {
@@ -180,4 +184,18 @@ async fn a_vlan_is_one_network_and_its_dhcp_server_may_be_anothers() {
         assert!(refused.contains(said), "{refused}");
     }
     cloud.stop().await;
+}
+
+#[test]
+#[ignore = "make test-long PART=traffic"]
+fn real_guests_use_virtual_ips_routes_and_udp_listeners() {
+    let _alone = turn("machines");
+    run_story("traffic").unwrap().expect("traffic between real guests");
+}
+
+#[test]
+#[ignore = "make test-long PART=encryption"]
+fn a_connection_outlasts_switching_encryption_with_failovers_and_a_host_that_is_away() {
+    let _alone = turn("machines");
+    run_story("encryption").unwrap().expect("encryption on Debian 13");
 }

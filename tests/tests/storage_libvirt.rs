@@ -21,3 +21,9 @@ async fn guests_see_their_volumes_and_the_story_of_storage_is_true() {
     println!("{}", String::from_utf8_lossy(&output.stdout));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
+
+#[test]
+#[ignore = "make test-long PART=chains"]
+fn each_backup_has_its_guests_bytes_after_all_that_may_break_a_chain() {
+    volumes::backup_chains().expect("chains of backups");
+}

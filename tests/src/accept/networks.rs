@@ -6,7 +6,7 @@ use futures::FutureExt;
 use serde_json::Value;
 use testkit::cloud::{finish, obstacle};
 
-use super::{Line, Seen, figure, judged};
+use super::{Line, Seen, figure, judged, story};
 
 mod booted;
 mod members;
@@ -108,6 +108,17 @@ pub fn lines() -> Vec<Line> {
             isolation()
         ),
     ]
+}
+
+/// Runs one of the stories beside this file, and prints its steps.
+///
+/// # Errors
+/// The end of the story's output, if it fails.
+pub fn run_story(name: &str) -> anyhow::Result<Seen> {
+    if let Some(why) = obstacle() {
+        return Ok(Seen::Skipped(why));
+    }
+    story::run(&mut story::script(&format!("networks/{name}.py"))?, |step| eprintln!("{step}"))
 }
 
 fn rules_cost() -> Seen {

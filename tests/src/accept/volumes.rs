@@ -117,6 +117,11 @@ pub fn seen_by_guests() -> Vec<Line> {
     ]
 }
 
+/// Takes three guests through all that may break a chain of backups.
+pub fn backup_chains() -> Seen {
+    alone(increments::chains)
+}
+
 /// Whether the promise was kept, and what was measured.
 type Measured = Result<(bool, String)>;
 

@@ -5,13 +5,13 @@ use std::{process::Command, time::Instant};
 use anyhow::{Result, ensure};
 use serde_json::Value;
 use testkit::{
-    cloud::finish,
-    guest::Guest,
+    cloud::{Cloud, finish},
+    guest::{Guest, build_image},
     storage_cloud::{POOL, StorageCloud, image_of},
 };
 
-use super::{Measured, Site, sizes::compare};
-use crate::accept::{Seen, figure};
+use super::{Measured, Site, kills, sizes::compare};
+use crate::accept::{Seen, figure, story};
 
 /// Sets `$db` and `$logs` to the volumes' devices.
 const DISKS: &str =
@@ -74,6 +74,18 @@ fn is_as_in_the_guest(storage: &StorageCloud, guest: &Guest, backup: &Value, nam
         guest.runs(&storage.cloud, &format!("{DISKS}; dd if=${name} bs=1M iflag=direct 2>/dev/null | md5sum"))?;
     ensure!(seen.trim() == exported.trim(), "{name} has {seen} in the guest, and {exported} in {id}");
     Ok(())
+}
+
+pub(super) fn chains(mut cloud: Cloud) -> Measured {
+    let tools = tempfile::tempdir()?;
+    let gate = kills::install_gate(tools.path())?;
+    cloud.tools = Some(tools.path().into());
+    StorageCloud::open(&cloud)?.import(&build_image(&[])?, "guest")?;
+    let mut script = story::script("volumes/chains.py")?;
+    script.env("TREFOIL_DIR", cloud.dir()).env("TREFOIL_CONFIG", cloud.config()).env("GATE", gate);
+    let seen =
+        story::run(script.env("TREFOIL_TENANT", "acme").env("TREFOIL_OFFLINE", "true"), |step| eprintln!("{step}"))?;
+    Ok((matches!(seen, Seen::Reached(_)), format!("{seen:?}")))
 }
 
 /// Times full backups and increments of `web`, each kind by itself.

@@ -95,7 +95,7 @@ pub(super) fn at_each_step(mut cloud: Cloud, victim: Victim) -> Measured {
 }
 
 /// Writes the scripts into `tools`; returns the folder in which they wait. Guests' users run them too.
-fn install_gate(tools: &Path) -> Result<PathBuf> {
+pub(super) fn install_gate(tools: &Path) -> Result<PathBuf> {
     let gate = tools.join("gate");
     fs::create_dir(&gate)?;
     for tool in ["rbd", "rados", "ceph", "qemu-img"] {
