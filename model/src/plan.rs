@@ -42,7 +42,7 @@ const TENDED: usize = 16;
 /// Limits the VMs that one plan places. The limit is high, so that placing them costs more than ranking ten thousand nodes, which
 /// each plan does once.
 const PLACED: usize = 8192;
-/// Limits the waiting VMs that one plan looks at.
+/// Limits the waiting VMs that one plan judges. Those that are left to another planner are passed over, and do not count.
 const LOOKED_AT: usize = 2 * PLACED;
 
 /// Time for which a node's clock must drift before the node is marked as drifting. Within twenty seconds it is known whether other

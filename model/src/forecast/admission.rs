@@ -81,8 +81,9 @@ impl<'a> Admitted<'a> {
     fn of(cloud: &Forecaster<'a>) -> Self {
         let mut trial = Trial::of(cloud);
         trial.recover();
-        // The capacity is kept for the time after a pause, too.
+        // The capacity is kept for the time after a pause, too, also after one that a tried loss would begin.
         trial.state.cluster_mut(|cluster| cluster.auto_recovery = crate::AutoRecovery::Active);
+        trial.state.settings.put(setting::PAUSE_COUNT.into(), u64::MAX);
         let placed: Vec<VmId> =
             trial.state.vms().values().filter(|vm| vm.placement.is_some()).map(|vm| vm.id).collect();
         placed.into_iter().for_each(|vm| assume_protected(&mut trial, vm));

@@ -18,10 +18,12 @@ pub fn run(seed: u64) -> Result<usize, String> {
     let hosts = dice.between(2, 5);
     let mut cloud = Cloud::new(hosts, 4 * hosts);
     cloud.planner(Command::Cloud(CloudCommand::RaiseLevel { level: model::level::LATEST }));
-    cloud.operator(Command::Cloud(CloudCommand::SetSetting {
-        name: setting::RESERVE_FAILOVER_CAPACITY.into(),
-        value: 1,
-    }));
+    set(&mut cloud, setting::RESERVE_FAILOVER_CAPACITY, 1);
+    if seed % 2 == 1 {
+        // The next loss pauses recovery, as after two recent ones.
+        set(&mut cloud, setting::PAUSE_COUNT, 1);
+        set(&mut cloud, setting::PAUSE_SHARE, 100);
+    }
     for gib in 1..=4 {
         let size = Capacity { vcpus: 1, memory_bytes: gib << 30, disk_bytes: 1 << 30 };
         let flavor =
@@ -67,6 +69,10 @@ pub fn run(seed: u64) -> Result<usize, String> {
     Ok(reserved)
 }
 
+fn set(cloud: &mut Cloud, name: &str, value: u64) {
+    cloud.operator(Command::Cloud(CloudCommand::SetSetting { name: name.into(), value }));
+}
+
 fn random_vm(dice: &mut Dice) -> MachineSpec {
     let moves = dice.permille(750);
     MachineSpec {
@@ -86,6 +92,7 @@ fn random_vm(dice: &mut Dice) -> MachineSpec {
 fn unabsorbed(cloud: &Cloud) -> Option<(NodeId, VmId)> {
     cloud.state.nodes().iter().find_map(|(node, _)| {
         let mut after = cloud.clone();
+        set(&mut after, setting::PAUSE_COUNT, 2);
         after.planner(Command::Node(NodeCommand::DeclareLost { node: *node, incarnation: 1 }));
         for planner in [plan::press, plan::work, plan::work] {
             planner(&after.state, &after.telemetry, after.now()).into_iter().for_each(|it| after.planner(it));
