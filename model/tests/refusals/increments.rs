@@ -99,9 +99,16 @@ fn a_revert_keeps_name_and_size_and_each_snapshot_stays_usable() {
         cloud.do_jobs(HOST);
     }
     assert!(revert(&mut cloud, 3).unwrap_err().to_string().contains("a snapshot of db"));
+    let incarnation = cloud.state.nodes().get(&HOST).unwrap().incarnation;
+    cloud.done(Command::Node(NodeCommand::SetState { node: HOST, incarnation, state: NodeState::Silent }));
+    assert!(revert(&mut cloud, 1).unwrap_err().to_string().contains("a good copy of the snapshot"));
+    cloud.done(Command::Node(NodeCommand::SetState { node: HOST, incarnation, state: NodeState::Up }));
+    let schedule = model::Schedule { every_millis: 86_400_000, ..Default::default() };
+    cloud.done(Command::Volume(VolumeCommand::SetBackups { volume: DB, schedule, excluded: false }));
     for snapshot in [1, 2, 1] {
         let before = db(&cloud);
         revert(&mut cloud, snapshot).unwrap();
+        assert_eq!(db(&cloud).backups.due_at, Some(cloud.state.now()));
         assert!(revert(&mut cloud, snapshot).is_err(), "it is being created");
         let first = |state: &State| state.storage_jobs().values().next().cloned();
         while let Some(job) = first(&cloud.state) {

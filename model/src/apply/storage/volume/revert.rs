@@ -9,7 +9,7 @@ use crate::{
 
 impl State {
     pub(super) fn revert_volume(&mut self, m: EntryContext, id: VolumeId, snapshot: VolumeSnapshotId) -> Applied {
-        let old = self.visible::<Volume>(m, id)?.clone();
+        let mut old = self.visible::<Volume>(m, id)?.clone();
         let source = VolumeSource::Snapshot(snapshot);
         let (least, home) = self.check_source(m, old.tenant, source)?;
         let formers: Vec<Volume> = self.former_volumes(&old).cloned().collect();
@@ -26,10 +26,16 @@ impl State {
         }
         let bytes = old.wanted_bytes.max(least);
         self.check_revert(&old)?;
+        let image = self.volume_snapshots.get(&snapshot).and_then(|it| self.images.get(&it.image?));
+        if image.is_some_and(|it| self.holders_of(it).next().is_none()) {
+            return Err(Cause::Snapshot.refusal("no host that is up has a good copy of the snapshot".into()));
+        }
         self.has_room_for_successor(m, &old, old.pool, bytes)?;
         if let Some(vm) = old.vm().filter(|_| old.is_data_disk()) {
             self.vms.update(&vm, |vm| vm.backups.outdate());
         }
+        // The former backups do not cover the new volume, so a scheduled one is due at once.
+        old.backups.due_at = old.backups.due_at.map(|_| m.now);
         let new = self.new_volume(m, old.tenant, old.pool, bytes, source);
         let successor = new.id;
         self.pass_on_volume(m, Volume { stage: Stage::Deleting, reason: Reason::default(), ..old }, new);
