@@ -226,6 +226,11 @@ def routes():
         guest("three", f"timeout 2 nc {OUTSIDE} {server.getsockname()[1]} </dev/null")
         server.accept()
     assert "HTTP/1" in guest("three", "printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 5 169.254.169.254 80")
+    trefoil("lb create plain --network blue --port 80")
+    trefoil("lb add plain three")
+    call = f"printf 'GET /who HTTP/1.0\\r\\n\\r\\n' | nc -w 3 -s {BEHIND} {ask('lb show plain')['address']} 80"
+    until("a load balancer answers a caller behind the router", lambda: "three" in guest("two", call), BOOT)
+    trefoil("lb delete plain")
     trefoil("network route blue 192.168.0.0/16 --remove --wait")
     left = guest("three", RENEW)
     assert "192.168" not in left and "default via 10.0.0.1 " in left, left

@@ -61,11 +61,13 @@ impl Rules {
                 }
             }
         }
-        // No client outside a tunnelled network connects to the VIP. So connections through the server's floating IP bypass the
-        // sets.
+        // In a tunnelled network, only neighbours and callers behind its routers connect to the VIP. So connections through the
+        // server's floating IP bypass the sets.
         if !rules.serves.is_empty() && network.outside.bridge().is_none() {
-            rules.own.insert(0, format!("ether type ip ip saddr {} ip daddr != {} accept", nic.ip, network.range));
-            rules.serves.insert(0, format!("ip saddr != {} accept", network.range));
+            let callers = || nic.routing.routes.iter().map(|it| it.0.to_string()).chain([network.range.to_string()]);
+            let others = |field| callers().map(|range| format!("ip {field} != {range}")).collect::<Vec<_>>().join(" ");
+            rules.own.insert(0, format!("ether type ip ip saddr {} {} accept", nic.ip, others("daddr")));
+            rules.serves.insert(0, format!("{} accept", others("saddr")));
         }
         if !rules.own.is_empty() {
             // These rules accept packets before the chain's own have seen them.
