@@ -67,7 +67,9 @@ pub async fn run(command: FloatingIpCommand, context: &Context) -> Result<(), Ap
         FloatingIpCommand::Create { vm, wait } => {
             let body = FloatingIpRequest { tenant, vm: vm.unwrap_or_default(), floating_ip: String::new() };
             let row = change!(context, create_floating_ip, body)?;
-            applied::wait(&row.tenant, &wait, context).await?;
+            if !row.vm.is_empty() {
+                applied::wait(&row.tenant, &wait, context).await?;
+            }
             print(context, &row)
         }
         FloatingIpCommand::List => list(context).await,
