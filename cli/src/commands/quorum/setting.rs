@@ -90,7 +90,7 @@ fn encryption_text(TunnelEncryption { state, behind }: &TunnelEncryption) -> Str
     let hosts: String = behind.iter().map(|it| format!("\n  {}", crate::output::printable(it))).collect();
     let hint = match state.starts_with("switching") {
         true => {
-            "\nThe switch goes on by itself. 'trefoil setting set tunnel-encryption-force 1' leaves these hosts behind."
+            "\nThe switch goes on by itself. 'trefoil setting set tunnel-encryption-force 1' leaves behind those that are away or fail."
         }
         false => "",
     };

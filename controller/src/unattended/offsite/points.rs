@@ -39,6 +39,7 @@ impl Keeper<'_> {
                         self.note_file(&file, FileNews::Doubted).await;
                     }
                 }
+                // No point may count on a lock that was not seen.
                 if !is_checked {
                     self.verify_locks(&opened).await?;
                 }
