@@ -41,7 +41,7 @@ impl Site {
         }
         let (vault, cloud) = (Vault::start().unwrap(), TestCloud::single(1).await.add_image_and_network().await);
         let ceph = Ceph::start(Options { manager: false, ..Options::default() }).unwrap();
-        ceph.install(&cloud.cluster.agent_data(0), "fast").unwrap();
+        ceph.install(cloud.cluster.agent_data(0), "fast").unwrap();
         cloud.typed(&format!("storage-pool create fast --fsid {} --ceph-pool trefoil --size 1T --wait", ceph.fsid()));
         let image = image_of(&cloud.typed(&format!("volume create web {FULL} --storage-pool fast --wait"))).unwrap();
         cloud.typed(&format!("backup schedule --volume web --every 1d --keep {keep}"));

@@ -44,6 +44,7 @@ impl Default for Queues {
 }
 
 /// What one look at the state comes to.
+#[allow(clippy::large_enum_variant, reason = "nearly every write is an entry, so a box would cost each an allocation")]
 enum Built {
     /// The request was answered before, at this index or earlier.
     Remembered(Result<(u64, Reply), ApiError>),
