@@ -280,6 +280,8 @@ impl Ceph {
             memstore_device_bytes = 2147483648
             bluestore_block_size = 4294967296
             osd_class_update_on_start = false
+            # By default it rests for seconds between objects, and deleted snapshots fill the store.
+            osd_snap_trim_sleep = 0.001
             osd_op_num_shards = 1"
         );
         // Ceph refuses a section's name that is indented.
