@@ -57,12 +57,18 @@ async fn a_stopped_machine_takes_its_disk_to_another_host_and_stays_stopped() {
     let told = |output: &std::process::Output| String::from_utf8_lossy(&output.stderr).into_owned();
     let running = cloud.trefoil(&["vm", "migrate", "web", "--offline"]);
     let said = told(&running);
-    assert!(running.status.code() == Some(4) && said.contains("[not-stopped]") && said.contains("web is running"), "{said}");
+    assert!(
+        running.status.code() == Some(4) && said.contains("[not-stopped]") && said.contains("web is running"),
+        "{said}"
+    );
     cloud.set_power("web", "stopped").await.unwrap();
     let before = cloud.vm_is("web", "stopped").await;
     let live = cloud.trefoil(&["vm", "migrate", "web", "--live"]);
     let said = told(&live);
-    assert!(live.status.code() == Some(4) && said.contains("[not-running]") && said.contains("web is stopped"), "{said}");
+    assert!(
+        live.status.code() == Some(4) && said.contains("[not-running]") && said.contains("web is stopped"),
+        "{said}"
+    );
     assert_eq!(cloud.trefoil(&["vm", "migrate", "web", "--live", "--offline"]).status.code(), Some(2), "one of them");
 
     let mut disks = Vec::new();

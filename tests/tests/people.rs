@@ -200,6 +200,7 @@ async fn every_command_that_lists_or_shows_prints_json() {
     let key = cloud.file("key.pub", KEY.as_bytes());
     for line in [
         "vm create web --image disk --flavor tiny --network blue --wait",
+        "backup create web --wait",
         "security-group create web --in tcp/80",
         "volume create db 1G",
         "lb image disk",
@@ -221,6 +222,9 @@ async fn every_command_that_lists_or_shows_prints_json() {
     ok(&cloud, &format!("man {}", pages.display()));
     let named = [
         "vm show web",
+        "backup show web",
+        "flavor show tiny",
+        "tenant show acme",
         "image show disk",
         "lb show shop",
         "invoice show invoice-1",

@@ -98,6 +98,7 @@ const BAD_INPUT: &[(&[&str], i32, &str, &str)] = &[
     ),
     (&["vm", "list", "--token", "nonsense"], 7, "unauthenticated", "token"),
     (&["vm", "list", "--tenant", "nobody"], 3, "not-found", "nobody"),
+    (&["backup", "show"], 2, "invalid-argument", "not provided: <BACKUP>"),
 ];
 
 #[tokio::test(flavor = "multi_thread")]

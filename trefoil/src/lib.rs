@@ -49,8 +49,9 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(cli) => cli,
         Err(refused) if refused.use_stderr() && asks_for_json(&arguments) => {
             let text = refused.render().to_string();
-            let sentence = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
-            return report(&ApiError::invalid(sentence), Format::Json);
+            // Missing arguments and possible values are on the next lines of the first paragraph.
+            let lines: Vec<_> = text.lines().map(str::trim).take_while(|line| !line.is_empty()).collect();
+            return report(&ApiError::invalid(lines.join(" ").trim_start_matches("error: ")), Format::Json);
         }
         Err(mut refused) => {
             hints::add(&mut refused);
