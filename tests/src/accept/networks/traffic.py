@@ -14,7 +14,6 @@ import socket
 import statistics
 import sys
 import tempfile
-import threading
 import time
 from collections import Counter
 from contextlib import contextmanager, suppress
@@ -214,6 +213,12 @@ def waiting():
     trefoil("virtual-ip delete spare")
 
 
+def call_from_behind(address, port, path="/who"):
+    """BusyBox's nc cannot choose its source address, but a route can."""
+    call = f"printf 'GET {path} HTTP/1.0\\r\\n\\r\\n' | nc -w 3 {address} {port}"
+    return guest("two", f"ip route add {address} dev eth0 src {BEHIND} && {call}; ip route del {address}")
+
+
 def routes():
     guest("two", f"ip address add {BEHIND} dev lo")
     trefoil("vm forward two 192.168.0.0/16 --wait")
@@ -228,8 +233,8 @@ def routes():
     assert "HTTP/1" in guest("three", "printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 5 169.254.169.254 80")
     trefoil("lb create plain --network blue --port 80")
     trefoil("lb add plain three")
-    call = f"printf 'GET /who HTTP/1.0\\r\\n\\r\\n' | nc -w 3 -s {BEHIND} {ask('lb show plain')['address']} 80"
-    until("a load balancer answers a caller behind the router", lambda: "three" in guest("two", call), BOOT)
+    address = ask("lb show plain")["address"]
+    until("a load balancer answers a caller behind the router", lambda: "three" in call_from_behind(address, 80), BOOT)
     trefoil("lb delete plain")
     trefoil("network route blue 192.168.0.0/16 --remove --wait")
     left = guest("three", RENEW)
@@ -338,8 +343,7 @@ def director_reboots():
     until("the director is silent", lambda: not echo(steady, seconds=0.5))
     seconds = timed(lambda: until("the flow is answered", lambda: echo(steady, seconds=0.2), BOOT, 0))
     tell(f"a steady flow at the floating IP is answered again {seconds:.0f} s after its director's reset, despite a route for 0.0.0.0/0")
-    call = f"printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 3 -s {BEHIND} {private} 443"
-    until("a caller behind the router is answered", lambda: guest("two", call).endswith("one"), 20)
+    until("a caller behind the router is answered", lambda: call_from_behind(private, 443, "/").endswith("one"), 20)
     tell("a caller behind a router reaches the load balancer")
     for prefix in ("192.168.0.0/16", "0.0.0.0/0"):
         trefoil(f"network route blue {prefix} --remove --wait")
@@ -427,15 +431,21 @@ def flush():
 
 
 def short_names():
-    heard = []
+    heard = bytearray()
+
+    def has_heard(name):
+        with suppress(BlockingIOError):
+            while True:
+                heard.extend(silent.recv(512, socket.MSG_DONTWAIT))
+        return name in heard
+
     with socket.socket(type=socket.SOCK_DGRAM) as silent:
         silent.bind((OUTSIDE, 53))
-        threading.Thread(target=lambda: heard.extend(iter(lambda: silent.recv(512), b"")), daemon=True).start()
         on("h3", f"echo nameserver {OUTSIDE} >/etc/resolv.conf")
-        until("the guest's question gets outside", lambda: guest("three", "timeout 1 nslookup a.example") and b"example" in b"".join(heard))
+        until("the guest's question gets outside", lambda: guest("three", "timeout 1 nslookup a.example") and has_heard(b"example"))
         said = []
         seconds = timed(lambda: said.append(guest("three", "wget -qO- http://one/who")))
-    assert said[0].startswith("one") and seconds < 2 and b"\x03one" not in b"".join(heard), (said, seconds)
+        assert said[0].startswith("one") and seconds < 2 and not has_heard(b"\x03one"), (said, seconds)
     tell(f"while the outside's name server is silent, a call by a short name takes {seconds:.1f} s")
 
 
