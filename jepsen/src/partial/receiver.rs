@@ -51,6 +51,10 @@ async fn receive(stream: TcpStream, tell: mpsc::Sender<Notification>) -> Result<
         for alert in message["data"][list].as_array().into_iter().flatten() {
             let [kind, id, what] =
                 ["kind", "id", "what"].map(|field| alert[field].as_str().unwrap_or_default().to_owned());
+            // It is about a failure that has not happened, and true with or without the fault: some guests have no backup.
+            if kind == "failover-at-risk" {
+                continue;
+            }
             tell.send(Notification {
                 at: Instant::now(),
                 kind,
