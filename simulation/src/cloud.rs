@@ -50,6 +50,7 @@ impl Cloud {
             story: Story { wanted: tell, lines: Vec::new() },
             listeners: BTreeMap::new(),
             landings: Vec::new(),
+            destroyed: Default::default(),
             storage: Default::default(),
         };
         let controllers = (0..CONTROLLERS).map(|number| Controller::new(number, &mut around)).collect();

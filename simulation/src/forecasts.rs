@@ -47,6 +47,7 @@ pub fn run(seed: u64) -> Result<BTreeSet<&'static str>, String> {
     for id in &lost {
         cloud.hosts.get_mut(id).expect("no host is removed").cut_power(&mut cloud.around);
     }
+    cloud.around.destroyed.clone_from(&lost);
     let (end, mut first_seen) = (cloud.around.now + SETTLE, BTreeMap::new());
     while cloud.around.now < end {
         cloud.tick();

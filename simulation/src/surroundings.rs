@@ -1,7 +1,7 @@
 //! The environment that all parts of a simulated cloud share: true time, randomness, the network, the log, and the records of the
 //! run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::{NodeId, VmId, VolumeId};
 
@@ -26,6 +26,8 @@ pub struct Surroundings {
     pub listeners: BTreeMap<(NodeId, VmId), u64>,
     pub landings: Vec<Landing>,
     pub storage: Storage,
+    /// Hosts that are off for good. No image can be fetched from them.
+    pub destroyed: BTreeSet<NodeId>,
 }
 
 /// A guest whose memory and disk were fully copied to another host. That host notices at `due`.

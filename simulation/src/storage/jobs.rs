@@ -176,8 +176,12 @@ impl Host {
         Ok(Done::Copied { made: BackupMade { consistency, ..made }, at_millis: self.ledger_millis(around) })
     }
 
-    /// Checks that one of the named sources has a blob that a host has made.
+    /// Checks that one of the named sources still exists, and has the blob if a host has made it.
     pub(super) fn fetch(&self, around: &mut Surroundings, image: &DesiredImage) -> Result<(), FaultKind> {
+        let is_destroyed = |source: &String| around.destroyed.iter().any(|it| crate::session::address(*it) == *source);
+        if !around.destroyed.is_empty() && image.sources.iter().all(is_destroyed) {
+            return Err(FaultKind::Transient);
+        }
         let Some((_, holders)) = around.storage.blobs.get_mut(&image.digest) else { return Ok(()) };
         if !holders.iter().any(|node| image.sources.contains(&crate::session::address(*node))) {
             return Err(FaultKind::Transient);
