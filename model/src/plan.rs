@@ -45,6 +45,9 @@ const PLACED: usize = 8192;
 /// Limits the waiting VMs that one plan judges. Those that are left to another planner are passed over, and do not count.
 const LOOKED_AT: usize = 2 * PLACED;
 
+/// The leases of nodes that fail together end within this time: three heartbeats.
+const JOINT_LOSS_MILLIS: u64 = 3 * crate::lease::BEAT_NANOS / 1_000_000;
+
 /// Time for which a node's clock must drift before the node is marked as drifting. Within twenty seconds it is known whether other
 /// nodes seem to drift too, which would mean that the leader's own clock drifts.
 const BLAMED_AFTER_NANOS: u64 = 30 * 1_000_000_000;
@@ -106,7 +109,7 @@ pub fn work(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command
     let mut ranking = LoadRanking::new(state, telemetry);
     let mut commands = jobs::place(state, now);
     // No room is given away until all VMs of the lost hosts are in the queue, which has the priorities.
-    if recoverable(state).next().is_some() {
+    if recoverable(state).next().is_some() || expects_another_loss(state, now) {
         return commands;
     }
     commands.extend(place(state, telemetry, &mut ranking, now, |vm| !state.needs_admission(vm)));
@@ -213,6 +216,14 @@ fn recoverable(state: &State) -> impl Iterator<Item = &Vm> {
     let lost = state.index.lost_nodes.iter().filter_map(|id| state.nodes().get(id));
     let judged = lost.filter(|node| state.cannot_be_judged(node).is_none());
     judged.flat_map(|node| state.vms_on_node(node.id).filter(|vm| state.is_recoverable(node, vm)))
+}
+
+/// Returns whether a node has just been lost while another is silent. Nodes that fail together are declared lost one by one, as
+/// their leases end.
+fn expects_another_loss(state: &State, now: Timestamp) -> bool {
+    let mut lost = state.index.lost_nodes.iter().filter_map(|id| state.nodes().get(id));
+    lost.any(|node| now.millis_since(node.changed_at) < JOINT_LOSS_MILLIS)
+        && state.nodes().values().any(|node| node.state == NodeState::Silent)
 }
 
 fn recover(state: &State) -> Vec<Command> {

@@ -48,7 +48,8 @@ pub fn run(seed: u64) -> Result<BTreeSet<&'static str>, String> {
         cloud.hosts.get_mut(id).expect("no host is removed").cut_power(&mut cloud.around);
     }
     cloud.around.destroyed.clone_from(&lost);
-    let (end, mut first_seen) = (cloud.around.now + SETTLE, BTreeMap::new());
+    // A step on a host, such as a fence, may take half a minute.
+    let (end, mut first_seen) = (cloud.around.now + 2 * SETTLE, BTreeMap::new());
     while cloud.around.now < end {
         cloud.tick();
         let guests = cloud.hosts.values().filter(|host| host.powered).flat_map(|host| &host.guests);

@@ -28,7 +28,8 @@ fn a_host_that_was_called_empty_stays_so_and_lost_machines_get_room_by_priority(
 #[test]
 fn a_loss_ends_as_it_was_forecast() {
     let mut missing = vec!["restarts", "since-backup", "disposable", "policy", "no-backup", "no-host", "load-balancer"];
-    for seed in 0..seeds() {
+    // 38 loses every copy of an image. In 410 the VMs of two lost hosts compete for room.
+    for seed in (0..seeds()).chain([38, 410]) {
         let words = simulation::forecasts::run(seed).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
         missing.retain(|word| !words.contains(word));
     }
