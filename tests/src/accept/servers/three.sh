@@ -54,6 +54,7 @@ has_kept() {
   ((found >= $1)) || fail "the guest had flushed $1, and its disk has $found"
 }
 runs_on() { says "^running rack$2" field 'it["status"], it["node"]' vm show "$1"; }
+can_lose_neither() { [ "$(t status 2>&1 | grep -cE '^rack. +stops +stops')" = 2 ]; }
 
 cut_power() {
   local host=$1 began flushed ran stall
@@ -76,7 +77,7 @@ cut_power() {
   tell "  it runs elsewhere after $ran s (bar: 45), with all $flushed flushed writes; the other guest stalled for ${stall}0 ms (bar: 15 s)"
   ((stall < 9000)) || fail 'a write of the other guest has failed'
   await says 'outlasts a host +no' t storage-pool show ceph
-  await says '^stops stops stops stops$' field '*[s[k] for s in it["servers"] for k in ("quorum", "storage")]' status
+  await can_lose_neither
 }
 
 replace_disk() {

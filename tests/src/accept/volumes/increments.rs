@@ -80,7 +80,8 @@ pub(super) fn chains(mut cloud: Cloud) -> Measured {
     let tools = tempfile::tempdir()?;
     let gate = kills::install_gate(tools.path())?;
     cloud.tools = Some(tools.path().into());
-    StorageCloud::open(&cloud)?.import(&build_image(&[])?, "guest")?;
+    let storage = StorageCloud::open(&cloud)?;
+    storage.import(&build_image(&[])?, "guest")?;
     let mut script = story::script("volumes/chains.py")?;
     script.env("TREFOIL_DIR", cloud.dir()).env("TREFOIL_CONFIG", cloud.config()).env("GATE", gate);
     let seen =
