@@ -72,7 +72,11 @@ fn each_limit_holds_without_an_agent_and_closed_connections_do_not_count() {
         one.remove(&[6]);
         assert!(second.is_refused(address, 80) && guest.is_refused(first.underlay, 80));
 
-        drop((held, out));
+        // A burst of resets would overflow the kernel's backlog on one CPU, and leave connections open.
+        for stream in held.into_iter().chain(out) {
+            drop(stream);
+            sleep(Duration::from_micros(100));
+        }
         until("the kernel has seen the ends", || {
             !one.shell("nft list table inet trefoil_test_limits").contains("ct count 16,")
         });
