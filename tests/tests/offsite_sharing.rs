@@ -133,7 +133,7 @@ fn scattered(night: usize) -> BTreeSet<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "make test-long PART=offsite"]
+#[ignore = "make test-long PART=chains"]
 async fn a_hundred_nights_upload_and_keep_little_and_each_kept_backup_comes_back() {
     let Some(mut site) = Site::open(30).await else { return };
     let (mut sent, mut uploads, mut most_kept, mut largest, mut first) = (BTreeMap::new(), Vec::new(), 0.0, 0.0, 0.0);
