@@ -39,7 +39,7 @@ begin() {
 }
 
 has_effect() {
-  kill -0 "$client" 2>/dev/null || fail "$(<"$dir/drill.log")"
+  [ -z "$client" ] || kill -0 "$client" 2>/dev/null || fail "$(<"$dir/drill.log")"
   says 'running .*: after ' field '*[(r["status"] + " " + " ".join(r["steps"])) for r in it["runs"][:1]]' node runs
 }
 
@@ -133,6 +133,7 @@ drills_lose_their_client() {
   begin controller-partition --hold 10m
   await has_effect
   kill -KILL "$client"
+  client=
   on "$host" 'systemctl restart trefoil-agent'
   ends_fault controller-partition cancel
   refused cancelled t node runs "$(field 'it["runs"][0]["id"]' node runs)" --wait
