@@ -79,6 +79,9 @@ impl Core {
     ) -> Result<T, ApiError> {
         let (tables, now) = (self.replica.tables().clone(), self.replica.now());
         let (telemetry, (sender, result)) = (self.with_telemetry(|it| it.clone()), oneshot::channel());
+        // A controller that stops waits for blocking tasks, but not for threads. RocksDB aborts if it is used during the exit.
+        let (holds_tables, released) = oneshot::channel::<()>();
+        tokio::task::spawn_blocking(move || released.blocking_recv());
         let run = move || {
             if is_background {
                 // On Linux this concerns the thread alone.
@@ -86,7 +89,7 @@ impl Core {
             }
             let copy = copy_of_tables(&tables);
             // The tables close when the controller stops, and must not wait for a long forecast.
-            drop(tables);
+            drop((tables, holds_tables));
             let with = |(state, index): &(_, u64)| {
                 work(&Forecaster { state, telemetry: &telemetry, voters: &voters, index: *index, now })
             };
