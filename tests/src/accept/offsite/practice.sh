@@ -87,6 +87,7 @@ shop_answers
 machines unplug 4
 
 tell 'The site works on: its VM is as it was, and payroll is created and backed up'
+server=1
 use_cloud_of 1
 says before-the-practice inside web 'cat /word; echo after-the-practice >/word'
 create payroll
