@@ -435,10 +435,9 @@ async fn a_backup_has_the_volumes_of_its_machine_and_brings_them_back() {
 #[ignore = "make test-long PART=storage"]
 async fn a_detached_volume_follows_its_own_schedule_and_its_name_finds_its_backups() {
     let (cloud, _ceph) = start().await;
-    run(
-        &cloud,
-        "volume create db 8M --storage-pool fast --wait; backup schedule --volume db --every 1m --keep 1 --full-every 1",
-    );
+    // An increment would keep the backup that it stands on.
+    cloud.typed("setting set backup-full-every 1");
+    run(&cloud, "volume create db 8M --storage-pool fast --wait; backup schedule --volume db --every 1m --keep 1");
     let by_hand = cloud.typed("volume backup db --wait")["copy"]["id"].take();
     let is_replaced = || Ok(Some(()).filter(|()| cloud.typed("backup list --volume db")[0]["id"] != by_hand));
     testkit::cloud::until("the scheduled backup replaces the other", std::time::Duration::from_secs(180), is_replaced)
