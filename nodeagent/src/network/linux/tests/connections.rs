@@ -3,7 +3,7 @@
 use std::{
     net::{IpAddr, SocketAddr, TcpListener, TcpStream},
     thread::sleep,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use model::{DesiredNetwork, Rule, Sender, Traffic};
@@ -59,8 +59,12 @@ fn each_limit_holds_without_an_agent_and_closed_connections_do_not_count() {
         println!("\none caller: {}", held.len());
         assert!(held.len().abs_diff(LIMIT / 2) <= LIMIT / 20, "one caller has {}", held.len());
         held.extend(fill(&second, address, &open, LIMIT / 4));
-        held.extend(fill(&third, address, &open, LIMIT));
-        let out = fill(&guest, first.underlay, &far, 2 * LIMIT);
+        // Linux 6.1 may give room back seconds after it has stopped listing the connections.
+        let (mut out, began) = (Vec::new(), Instant::now());
+        while held.len().min(out.len()) < LIMIT && began.elapsed() < Duration::from_secs(30) {
+            held.extend(fill(&third, address, &open, LIMIT));
+            out.extend(fill(&guest, first.underlay, &far, 2 * LIMIT));
+        }
         assert_eq!((held.len(), out.len()), (LIMIT, LIMIT));
 
         // Neither a change of the network nor another network forgets the open connections.
