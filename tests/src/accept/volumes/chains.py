@@ -128,7 +128,8 @@ class Machine:
         """Writes, zeroes and discards: single sectors, parts of Ceph's objects up to their ends, and whole objects."""
         lines = []
         for disk in disks or self.disks:
-            for kind in self.dice.sample(["random", "random", "zeros", "discard", "discard"], 5):
+            # blkdiscard cannot open a disk that is mounted.
+            for kind in self.dice.sample(["random", "random", "zeros"] + ["zeros" if disk == "root" else "discard"] * 2, 5):
                 count = self.dice.choice([1, 9, 200, SECTORS] + [3 * SECTORS, 4 * SECTORS] * (kind == "discard"))
                 end = self.dice.choice([self.dice.randrange(count, DISK_MIB * SECTORS), self.dice.randint(1, 4) * 4 * SECTORS])
                 lines.append(f"change {disk} {kind} {end - count} {count}")
