@@ -273,7 +273,8 @@ pub(super) fn domains(cloud: &Cloud) -> Result<BTreeMap<&'static str, usize>> {
         .into_iter()
         .map(|host| {
             let listed = cloud.run(&["lab", "exec", host, "virsh", "-q", "list", "--all", "--name"])?;
-            Ok((host, listed.lines().filter(|line| !line.trim().is_empty()).count()))
+            // Where KVM half works, the agent tries it again and again with a domain of its own.
+            Ok((host, listed.split_whitespace().filter(|name| !name.ends_with("-probe")).count()))
         })
         .collect()
 }
