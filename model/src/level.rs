@@ -88,6 +88,8 @@ pub const INCREMENTS: u32 = 4;
 pub const CHECKED_AUTOMATION: u32 = 4;
 /// The level at which a drill records when its fault began and what became of each VM, and can limit outages (ADR 0138).
 pub const DRILLS: u32 = 4;
+/// The level at which a guest that its host has restarted is charged from that start, not from the report (ADR 0120).
+pub const LATE_STARTS: u32 = 4;
 
 impl crate::State {
     /// Returns whether the cloud has reached a feature level.

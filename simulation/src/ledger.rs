@@ -14,7 +14,7 @@ use crate::storage::GIB;
 pub struct Ledger(BTreeMap<TenantId, u128>);
 
 impl Ledger {
-    /// Applies an entry. An outage may only lower a bill; `power_cuts` checks by how much.
+    /// Applies an entry. An outage corrects a bill afterwards; `power_cuts` checks by how much.
     pub fn apply(&mut self, state: &mut State, index: u64, entry: &Entry) -> Applied {
         let now = state.now().max(entry.at);
         self.pass(state, now);
@@ -24,7 +24,7 @@ impl Ledger {
             self.0.keys().filter(|_| has_outage).map(|tenant| billed(state, *tenant, now)).collect();
         let outcome = state.apply(index, entry);
         for ((tenant, used), before) in self.0.iter_mut().zip(before) {
-            *used = used.saturating_sub(before.saturating_sub(billed(state, *tenant, now)));
+            *used = (*used + billed(state, *tenant, now)).saturating_sub(before);
         }
         outcome
     }

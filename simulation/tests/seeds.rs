@@ -76,7 +76,8 @@ fn the_rules_of_automation_find_the_faults_of_level_3() {
 
 #[test]
 fn a_power_cut_puts_a_bill_off_by_fifteen_seconds_at_most() {
-    for seed in 0..seeds() / 2 {
+    // In seed 393 a host restarts its guests 16 s before it has a session.
+    for seed in (0..seeds() / 2).chain([393]) {
         let millis = simulation::power_cuts::run(seed).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
         println!("seed {seed}: {millis} ms");
         assert!(millis <= 15_000, "seed {seed}: {millis} ms");

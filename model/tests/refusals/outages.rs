@@ -65,6 +65,29 @@ fn a_host_that_returns_late_frees_its_own_outage_and_not_the_run_elsewhere() {
 }
 
 #[test]
+fn a_guest_that_a_lost_host_has_restarted_is_charged_from_that_start_once() {
+    for (level, charged_from) in [(3, HOUR), (4, 1000)] {
+        let mut cloud = priced(level);
+        cloud.index = 200;
+        cloud.lose(1).unwrap();
+        cloud.attach(NODE);
+        let outage = |from: u64, to: u64| {
+            Report::Outage(Outage { vm: VM, from: Timestamp(from * 1000), to: Timestamp(to * 1000) })
+        };
+        let ended = Some(model::AbruptEnd { kind: model::EndKind::Crashed, mark: 1, cause: String::new() });
+        let running = Report::Vm(VmReport { ended, ..VmReport::new(VM, cloud.epoch(), Phase::Running) });
+        let reports = vec![outage(100, 150), outage(180, 1000), running];
+        let incarnation = cloud.state.nodes().get(&NODE).unwrap().incarnation;
+        cloud.index = HOUR - 1;
+        for _ in 0..2 {
+            cloud.done(Command::Host(HostCommand::Report { node: NODE, incarnation, reports: reports.clone() }));
+            invariant::check(&cloud.state).unwrap();
+            assert_eq!(seconds(&cloud), 30 + 2 * HOUR - charged_from, "level {level}");
+        }
+    }
+}
+
+#[test]
 fn an_invoiced_outage_is_credited_and_a_credit_can_be_withdrawn() {
     let mut cloud = priced(3);
     let seller = Seller { name: "Example".into(), currency: "EUR".into(), decimals: 2 };

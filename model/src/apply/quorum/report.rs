@@ -21,6 +21,11 @@ impl State {
         reports: &[Report],
     ) -> Applied {
         self.heard_from(m, node, incarnation)?;
+        let mut reports: Vec<&Report> = reports.iter().collect();
+        if self.knows(crate::level::LATE_STARTS) {
+            // An outage corrects the meter that a report of the same entry starts.
+            reports.sort_by_key(|report| matches!(report, Report::Outage(_)));
+        }
         for report in reports {
             match report {
                 Report::Vm(report) => self.report_vm(m, node, report),

@@ -4,14 +4,18 @@
 //! another host since stays.
 
 use crate::{
-    Credit, Line, Meter, NodeId, ReasonCode, Resource, State, TenantId, Timestamp,
+    Credit, EndKind, Line, Meter, NodeId, ReasonCode, Resource, State, TenantId, Timestamp,
     apply::EntryContext,
     bill::{self, EXACT_PER_NANO},
     command::Outage,
+    level,
 };
 
 impl State {
     pub(in crate::apply) fn report_outage(&mut self, m: EntryContext, node: NodeId, outage: &Outage) {
+        if self.knows(level::LATE_STARTS) {
+            self.charge_from_restart(node, outage);
+        }
         let Some(vm) = self.vms.get(&outage.vm) else { return };
         let is_here = vm.placement.is_some_and(|placement| placement.node == node);
         let (tenant, to) = (vm.tenant, outage.to.min(m.now));
@@ -37,6 +41,33 @@ impl State {
             let nano = nano.saturating_add(self.credits.get(&(tenant, m.index)).map_or(0, |other| other.nano));
             let reason = self.reason(ReasonCode::Event, "machines were off for a time that was invoiced");
             self.credits.put((tenant, m.index), Credit { at: m.now, nano, reason });
+        }
+    }
+
+    /// Moves the start of a VM's meters back to the end of the outage. A host that was lost restarts its guests before it has a
+    /// session, and the meters began only with its report.
+    fn charge_from_restart(&mut self, node: NodeId, outage: &Outage) {
+        let Some(vm) = self.vms.get(&outage.vm).filter(|vm| vm.placement.is_some_and(|it| it.node == node)) else {
+            return;
+        };
+        let Some(reported_at) = vm.last_end.as_ref().filter(|end| end.kind != EndKind::ShutDown).map(|end| end.at)
+        else {
+            return;
+        };
+        let (tenant, machine) = (vm.tenant, Resource::Vm(vm.id));
+        let since = outage.to.max(vm.created_at).max(self.closed_until(tenant));
+        let began_with_report = |meter: &&Meter| meter.since == reported_at && since < reported_at;
+        // A later line means that this outage is an earlier one, reported again.
+        let is_charged = |line: &Line| line.resource == machine && line.to > since;
+        if self.meters.get(&machine).filter(began_with_report).is_none()
+            || self.lines.range((tenant, 0)..=(tenant, u64::MAX)).any(|(_, line)| is_charged(line))
+        {
+            return;
+        }
+        for resource in [machine, Resource::Disks(outage.vm)] {
+            if let Some(meter) = self.meters.get(&resource).filter(began_with_report).cloned() {
+                self.put_meter(Meter { since, ..meter });
+            }
         }
     }
 
