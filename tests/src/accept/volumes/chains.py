@@ -37,7 +37,7 @@ checked = {}
 
 
 def tell(text):
-    print(f"== {text}\n", end="", flush=True)
+    print("".join(f"== {line}\n" for line in text.splitlines()), end="", flush=True)
 
 
 def run(*words, env=None):
@@ -207,7 +207,8 @@ class Machine:
         self.back_up_volume(self.logs, self.is_in_ceph or None)
 
     def interrupted_backup(self):
-        self.interrupted = do(f"backup create {self.name}")["copy"]
+        # The agent is killed about five times during it.
+        self.interrupted = ask(f"backup create {self.name} --wait --wait-timeout {2 * TIMEOUT_SECONDS - 10}s")["copy"]
 
     def after_the_kills(self):
         self.await_guest()
