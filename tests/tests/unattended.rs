@@ -171,6 +171,10 @@ async fn a_lost_quorum_is_told_and_secrets_stay_sealed_through_a_restore() {
 async fn an_update_outlasts_its_leaders_reboots_each_host_once_and_stops_at_a_failure() {
     let mut cloud = TestCloud::with_image_and_network(2).await;
     cloud.refuses("node update --all", "no command that reboots");
+    cloud.cluster.kill_agent(1).unwrap();
+    // A silent agent is named at once, and not retried until the call times out.
+    cloud.refuses("node update host-2", "error: host-2: ");
+    cloud.cluster.restart_agent(1).unwrap();
     let marks = [0, 1].map(|host| allow_reboots(&mut cloud, host));
     cloud.typed("vm create web --image disk --flavor tiny --network blue --wait");
     let run = format!("node runs {}", cloud.typed("node update --all")["id"].as_str().unwrap());

@@ -68,7 +68,7 @@ impl Service {
     ) -> Result<proto::NodeRun, ApiError> {
         self.core.linearize().await?;
         let leader = self.core.replica.leadership().leader;
-        let (order, first, is_repeat) = self.core.replica.read(|state| {
+        let (order, first, under_way) = self.core.replica.read(|state| {
             let (needs, at) = (level::UNATTENDED, state.quorum().level);
             if at < needs {
                 return Err(crate::core::propose_error(raft::ProposeError::Level { needs, at }));
@@ -76,16 +76,20 @@ impl Service {
             let order = order(state, &call.body, leader.and_then(|it| state.node_of(it)))?;
             let first = order.nodes.first().and_then(|it| state.nodes().get(it)).cloned();
             // `apply` then refuses it, or answers a request that comes again.
-            let is_repeat = state.node_runs().values().any(|run| {
-                run.ended_at.is_none() && run.order.kind == order.kind && (order.kind.is_drill() || run.order == order)
-            });
+            let mut open = state.node_runs().iter().filter(|(_, run)| run.ended_at.is_none());
+            let under_way = open
+                .find(|(_, run)| order.kind.is_drill() || run.order == order)
+                .map(|(number, run)| format!("run {number} ({}) is under way", run.order.kind.word()));
             Ok((
                 order,
                 first.ok_or_else(|| ApiError::invalid("nodes must name a node, or all must be set").about("nodes"))?,
-                is_repeat,
+                under_way,
             ))
         })?;
-        let warnings = if is_repeat { Vec::new() } else { self.obstacles(&order, &first, &call.body).await? };
+        let warnings = match under_way {
+            Some(other) => Vec::from_iter(call.body.dry_run.then_some(other)),
+            None => self.obstacles(&order, &first, &call.body).await?,
+        };
         if call.body.dry_run {
             let run = self.core.replica.read(|state| view(state, 0, &NodeRun { order, ..NodeRun::default() }));
             return Ok(proto::NodeRun { kind: run.kind, nodes: run.nodes, warnings, ..Default::default() });
@@ -105,7 +109,7 @@ impl Service {
         body: &proto::StartNodeRunRequest,
     ) -> Result<Vec<String>, ApiError> {
         let is_dry = body.dry_run;
-        let refusal = self.core.run_step(first, 0, order.kind.word(), 0).await?.failure;
+        let refusal = self.refusal_by_agent(first, order.kind).await;
         if !refusal.is_empty() {
             return Err(ErrorCode::Precondition.error(format!("{}: {refusal}", first.name)));
         }
@@ -150,6 +154,11 @@ impl Service {
         Ok(all)
     }
 
+    /// Empty if the agent can take part. Its silence is a refusal too: as an error, clients would retry it and report a timeout.
+    async fn refusal_by_agent(&self, node: &Node, kind: RunKind) -> String {
+        self.core.run_step(node, 0, kind.word(), 0).await.map_or_else(|it| it.message, |it| it.failure)
+    }
+
     /// Names the VMs that would go back to their backups if the host were lost.
     async fn data_loss(&self, node: &Node) -> Result<Option<String>, ApiError> {
         let forecast = self.core.forecast([node.id].into()).await?;
@@ -182,8 +191,7 @@ impl Service {
             (down.collect::<Vec<_>>(), asked.map(|(_, it)| it.clone()).collect::<Vec<_>>())
         });
         let ask = |node: Node| async move {
-            let refusal =
-                self.core.run_step(&node, 0, order.kind.word(), 0).await.map_or_else(|it| it.message, |it| it.failure);
+            let refusal = self.refusal_by_agent(&node, order.kind).await;
             match refusal.is_empty() {
                 false => format!("{}: {refusal}", node.name),
                 true if order.force => String::new(),

@@ -127,7 +127,7 @@ drills_lose_their_client() {
   begin agent-hang --hold 10m
   await has_effect
   kill -HUP "$client"
-  refused 'is under way|may not go down|does not answer' t drill run leader-kill --live
+  refused 'agent-hang. is under way' t drill run leader-kill --live
   ends_fault agent-hang kill -TERM "$client"
   ends_as failed cancelled
   begin controller-partition --hold 10m
