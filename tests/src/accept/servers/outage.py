@@ -1,6 +1,6 @@
 """Measures outages from outside a cloud, until SIGTERM: outage.py VM-ID SWITCH
 
-Prints in milliseconds the longest time without an acknowledged write, and without a QEMU process of that VM.
+Prints in milliseconds the longest time without an acknowledged write, and without a QEMU process that runs that VM.
 """
 
 import os
@@ -27,10 +27,17 @@ def guest_runs() -> bool:
             words = (process / "cmdline").read_bytes()
             # Other clouds on this machine have VMs of the same id.
             if b"qemu-system" in words and f"-{sys.argv[1]},".encode() in words and is_of_this_cloud(process):
-                return True
+                return any(has_run_guest_code(thread) for thread in (process / "task").iterdir())
         except OSError:
             continue
     return False
+
+
+def has_run_guest_code(thread: Path) -> bool:
+    """QEMU starts paused, and stays so until the quorum knows its Ceph clients. Its vCPU threads use no time until then."""
+    name, _, fields = (thread / "stat").read_text().rpartition(")")
+    user_ticks = int(fields.split()[11])
+    return "CPU" in name and user_ticks > 2
 
 
 def is_of_this_cloud(process: Path) -> bool:
