@@ -149,7 +149,7 @@ drills_without_their_fault() {
   for i in 1 2 3; do
     # shellcheck disable=SC2016
     printf '#!/bin/sh\ncase "$*" in *trefoil-drill*) exit 1 ;; esac\nexec /usr/sbin/nft "$@"\n' |
-      install /dev/stdin "$dir/$i/root/usr/local/sbin/nft"
+      command install /dev/stdin "$dir/$i/root/usr/local/sbin/nft"
   done
   begin controller-partition
   ends_as failed 'could not be staged'
