@@ -124,4 +124,14 @@ fn a_revert_keeps_name_and_size_and_each_snapshot_stays_usable() {
     }
     cloud.done(Command::Volume(VolumeCommand::Attach { volume: db(&cloud).id, vm: VM }));
     assert!(revert(&mut cloud, 1).unwrap_err().to_string().contains("may have volume db open"));
+
+    let schedule = Some(model::Schedule { every_millis: 86_400_000, ..Default::default() });
+    cloud.done(Command::Vm(VmCommand::SetSchedule { vm: VM, schedule }));
+    cloud.done(Command::Vm(VmCommand::SetPower { vm: VM, wanted: Wanted::Stopped, stop_grace_millis: 0 }));
+    cloud.report(1, cloud.epoch(), Phase::Stopped).unwrap();
+    revert(&mut cloud, 1).unwrap();
+    assert!(cloud.vm().backups.due_at > Some(cloud.state.now()), "a backup now would lack the volume");
+    cloud.do_jobs(NODE);
+    assert_eq!(db(&cloud).stage, Stage::Ready);
+    assert!(cloud.vm().backups.due_at.is_some_and(|at| at <= cloud.state.now()));
 }

@@ -95,6 +95,7 @@ impl State {
                 if row.pool.is_local() {
                     self.replace_file(&mut row, at);
                 }
+                self.schedule_backup_after_revert(m, &row);
             }
             (Work::Grow(bytes), Done) => (row.bytes, row.wanted_bytes) = (*bytes, row.wanted_bytes.max(*bytes)),
             (Work::Snapshot(id), Snapshotted(consistency)) if !row.pool.is_local() => {

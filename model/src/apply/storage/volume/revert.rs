@@ -44,6 +44,18 @@ impl State {
         Ok(Reply::Volume(successor))
     }
 
+    /// No backup of its VM has a reverted volume, so the VM's scheduled one is due as soon as it can include it.
+    pub(super) fn schedule_backup_after_revert(&mut self, m: EntryContext, row: &Volume) {
+        let is_reverted = self.knows(crate::level::INCREMENTS)
+            && matches!(row.source, VolumeSource::Snapshot(_))
+            && self.former_volumes(row).next().is_some();
+        let vm = row.vm().filter(|_| is_reverted && !row.backups.excluded).and_then(|vm| self.vms.get(&vm));
+        if let Some(mut vm) = vm.filter(|vm| vm.backups.due_at.is_some()).cloned() {
+            vm.backups.due_at = Some(m.now);
+            self.put_vm(vm);
+        }
+    }
+
     fn check_revert(&self, row: &Volume) -> Result<(), Rejection> {
         let (name, vm) = (&row.name, row.vm().and_then(|vm| self.vms.get(&vm)));
         if let Some(vm) = vm.filter(|_| row.is_root()) {
