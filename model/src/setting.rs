@@ -330,7 +330,7 @@ pub const SETTINGS: &[Setting] = &[
         4 * MINUTE,
         500,
         60 * MINUTE,
-        "the least time between two restore points; without new files it is 15 times this",
+        "the least time between two restore points; without new files it is 15 times this, and unlocked points are kept as long",
     ),
     setting(
         OFFSITE_BEHIND,

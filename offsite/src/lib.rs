@@ -136,7 +136,7 @@ impl Store {
             .context("the bucket has lost a new object")?;
         self.delete(&key, &version, now).await.context("nothing in the bucket can be deleted")?;
         if locks {
-            let lacks = "the bucket does not lock objects; create one with object lock, or leave the lock out";
+            let lacks = "the bucket does not lock objects; create one with object lock, or give --lock none";
             let (key, version) = write(now + 30_000).await.context(lacks)?;
             let is_refused = self.s3.delete_version(&key, &version).await.is_err();
             ensure!(is_refused && !version.is_empty() && self.s3.get_version(&key, &version).await?.is_some(), lacks);

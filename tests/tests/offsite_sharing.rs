@@ -218,3 +218,22 @@ async fn a_shared_part_outlasts_its_backup_and_its_damage_is_not_inherited() {
     site.cloud.typed("offsite sync");
     assert!(site.restore_all().await >= 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long PART=offsite"]
+async fn one_drill_repairs_each_damaged_link_of_a_chain() {
+    let Some(mut site) = Site::open(5).await else { return };
+    (0..3).for_each(|night| _ = site.night(scattered(night), ""));
+    let s3 = site.vault.s3.clone();
+    for version in s3.versions("trefoil-1/data/").await.unwrap().iter().filter(|it| it.key.contains("/part-")) {
+        let mut bytes = s3.get(&version.key).await.unwrap().unwrap().to_vec();
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+        s3.delete_version(&version.key, &version.id).await.unwrap();
+        s3.put(&version.key, bytes.into()).await.unwrap();
+    }
+    site.cloud.refuses("offsite drill", "acme/");
+    site.cloud.typed("offsite sync");
+    site.cloud.typed("offsite drill");
+    assert_eq!(site.restore_all().await, 3);
+}

@@ -151,13 +151,18 @@ impl Keeper<'_> {
             let holder = state.images().get(&image).and_then(|image| state.holders_of(image).next());
             holder.or_else(|| state.nodes().values().find(|it| it.state == NodeState::Up).map(|it| it.id))
         });
+        let mut damage = None;
         for file in files {
             let began = Instant::now();
-            self.transfer(opened, host.context("no host is up")?, file, Work::Verify).await?;
+            // The rest of the chain is read too: no later image asks for it, and only what is found gets repaired.
+            if let Err(error) = self.transfer(opened, host.context("no host is up")?, file, Work::Verify).await {
+                damage.get_or_insert(error.downcast::<Damage>()?);
+                continue;
+            }
             (found.bytes, found.reading) = (found.bytes + file.bytes, found.reading + began.elapsed());
             self.note_file(file, FileNews::Tried).await;
         }
-        Ok(())
+        damage.map_or(Ok(()), |it| Err(it.into()))
     }
 
     /// Boots the site's copy, which has the digest of what was just read from the bucket.

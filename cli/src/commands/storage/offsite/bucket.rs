@@ -122,6 +122,8 @@ pub(super) async fn verify(
             ),
         ),
     ];
+    // The error below is shortened if it names many.
+    let facts: Vec<_> = facts.into_iter().chain(damaged.iter().map(|it| ("damaged", it.clone()))).collect();
     output::print(format, &told, || details(&facts, None))?;
     ensure!(damaged.is_empty(), "damaged: {}", damaged.join("; "));
     let has_newer = |why: &String| !why.starts_with(&point.name);
