@@ -148,6 +148,14 @@ async fn a_ravaged_bucket_gives_a_lost_site_back() {
     cloud.refuses("offsite fetch gone", "name an earlier time");
     let fetched = cloud.typed(&format!("offsite fetch gone --at {first}"));
     cloud.typed(&format!("backup restore {} again --wait", fetched["backup"].as_str().unwrap()));
+    for (volume, disk) in [("spare", ""), ("data", "data")] {
+        let fetched = cloud.typed(&format!("offsite fetch {volume} --at {first}"));
+        assert_eq!((&fetched["is_of_volume"], &fetched["disk"]), (&true.into(), &disk.into()), "{fetched}");
+        let from = format!("--from-image {}", fetched["backup"].as_str().unwrap());
+        let disk = if disk.is_empty() { String::new() } else { format!(" --disk {disk}") };
+        cloud.typed(&format!("volume create {volume}-again {from}{disk} --storage-pool local --wait"));
+    }
+    cloud.refuses(&format!("offsite fetch unsaved --at {first}"), "no backup of a VM or volume");
     cloud.typed("offsite sync");
 
     let (state, lost_at) =

@@ -91,10 +91,10 @@ pub enum OffsiteCommand {
         #[arg(long, value_name = "KEY", requires = "keys")]
         recovery_key: String,
     },
-    /// Brings a machine's backup back from a restore point, for 'backup restore'; --at chooses an earlier point
+    /// Brings the backup of a VM or volume back from a restore point; --at chooses an earlier point
     #[command(after_help = "Example:\n  trefoil offsite fetch web --tenant acme --at 3d")]
     Fetch {
-        /// Name or id that the machine had then
+        /// Name or id that the VM or volume had then; a VM's name wins
         machine: String,
     },
     /// After a restore: declares a Ceph pool lost, and makes its volumes anew in another, from their backups
@@ -186,9 +186,12 @@ pub async fn run(command: OffsiteCommand, global: &Global, format: Format) -> Re
             };
             let reply = change!(context.patient(), fetch_offsite, request)?;
             let (backup, tenant, from) = (&reply.backup, &reply.tenant, moment_text(reply.data_from_millis));
-            context.print(&reply, || {
-                format!("{backup} has the data of {from}. Next: trefoil backup restore {backup} NAME --tenant {tenant}")
-            })
+            let next = match (reply.is_of_volume, reply.disk.as_str()) {
+                (false, _) => format!("backup restore {backup} NAME"),
+                (true, "") => format!("volume create NAME --from-image {backup}"),
+                (true, disk) => format!("volume create NAME --from-image {backup} --disk {disk}"),
+            };
+            context.print(&reply, || format!("{backup} has the data of {from}. Next: trefoil {next} --tenant {tenant}"))
         }
         OffsiteCommand::MapPool { from, to } => {
             let context = context()?;

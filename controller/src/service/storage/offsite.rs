@@ -152,10 +152,17 @@ impl Service {
         let tenant = resolve::tenant(then, &call.caller, &body.tenant)?;
         let machine =
             then.vms_of_tenant(tenant.id).rfind(|vm| vm.name == body.machine || vm.id.to_string() == body.machine);
-        let backup = machine.and_then(|vm| Sources::in_the_bucket(then).backup_of(vm)).ok_or_else(|| {
+        let volume = then.named::<model::Volume>(tenant.id, &body.machine).filter(|_| machine.is_none());
+        let volume = volume.or_else(|| then.volumes().get(&body.machine.parse().ok()?));
+        let has_level = self.core.replica.read(|state| state.knows(level::INCREMENTS));
+        let sources = Sources::in_the_bucket(then);
+        let source = volume.filter(|it| has_level && it.tenant == tenant.id).map(|it| sources.of_volume(it.id));
+        let source = source.and_then(|(cover, source)| matches!(cover, Cover::Backup(_)).then_some(source));
+        let of_volume = source.and_then(|it| then.images().get(&it.image()?));
+        let backup = machine.and_then(|vm| sources.backup_of(vm)).or(of_volume).ok_or_else(|| {
             let (machine, oldest) = (&body.machine, moment_text(found.times.first().copied().unwrap_or(0)));
             ErrorCode::NotFound.error(format!(
-                "the point of {made_at} has no backup of a machine '{machine}'; name an earlier time, back to {oldest}"
+                "the point of {made_at} has no backup of a VM or volume '{machine}'; name an earlier time, back to {oldest}"
             ))
         })?;
         let mut chain: Vec<_> = then
@@ -171,6 +178,14 @@ impl Service {
             backup: format!("offsite-{}", id.0),
             tenant: tenant.name.clone(),
             data_from_millis: taken_at(backup).0,
+            is_of_volume: of_volume.is_some(),
+            disk: match source {
+                Some(model::VolumeSource::Part(_, at)) => {
+                    backup.parts.all_disks().nth(at.into()).map(|it| it.name.clone())
+                }
+                _ => None,
+            }
+            .unwrap_or_default(),
         })
     }
 }

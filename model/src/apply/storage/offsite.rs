@@ -2,7 +2,8 @@
 
 use crate::{
     BackupOf, Cause, Digest, FileNews, Image, ImageId, Notice, Noun, OPERATORS, Offsite, OffsiteCommand, OffsiteConfig,
-    OffsiteDrill, OffsiteFile, OffsiteNews, OffsiteStage, ReasonCode, Rejection, Reply, State, VmId,
+    OffsiteDrill, OffsiteFile, OffsiteNews, OffsiteStage, ReasonCode, Rejection, Reply, State, VmId, Volume,
+    VolumeCopy,
     apply::{Applied, EntryContext, check},
 };
 
@@ -184,7 +185,7 @@ impl State {
         Ok(())
     }
 
-    /// The backups become those of a machine that does not exist, so no schedule removes them and no recovery takes them.
+    /// The backups become those of a VM or volume that does not exist, so no schedule removes them and no recovery takes them.
     fn fetch_backups(&mut self, m: EntryContext, chain: &[(Image, OffsiteFile)]) -> Applied {
         let (first, _) = chain.first().ok_or_else(|| check::missing(Noun::Image, "a backup"))?;
         self.tenants.get(&first.tenant).ok_or_else(|| check::missing(Noun::Tenant, first.tenant))?;
@@ -193,6 +194,8 @@ impl State {
             cluster.last_vm += 1;
             VmId(cluster.last_vm)
         });
+        let is_of_volume = first.of_volume.is_some() && self.knows(crate::level::INCREMENTS);
+        let volume = is_of_volume.then(|| self.take_id::<Volume>());
         let mut parent: Option<ImageId> = None;
         for (old, file) in chain {
             let mut id = self.take_image_id();
@@ -208,6 +211,9 @@ impl State {
                 hidden: false,
                 ..old.clone()
             };
+            if let Some(volume) = volume {
+                image.of_volume = old.of_volume.map(|of| VolumeCopy { volume, parent, ..of });
+            }
             (image.rehearsal, image.sharing) = Default::default();
             let copies = self.images_with(image.digest).flat_map(|same| self.holders_of(same));
             image.replicas = copies.map(|node| (node, crate::ReplicaState::Good)).collect();
