@@ -67,6 +67,13 @@ pub fn run(seed: u64) -> Result<BTreeSet<&'static str>, String> {
                 "without {lost:?}, {vm} restarts and loses data: {seen:?} ({reason:?}); forecast: {told:?}"
             ));
         }
+        let row = cloud.around.quorum.state.vms().get(vm);
+        let has_lost_data = row.and_then(|it| it.loss).is_some_and(|it| it.at >= now);
+        if seen.is_none() && has_lost_data != (told.data_loss != DataLoss::None) {
+            return Err(format!(
+                "without {lost:?}, {vm} stays down and loses data: {has_lost_data}; forecast: {told:?}"
+            ));
+        }
     }
     let words = |it: &model::forecast::VmForecast| {
         [it.fate.word(), it.data_loss.word(), it.obstacle.map_or("", |it| it.word())]

@@ -44,6 +44,8 @@ async fn a_half_full_cloud_warns_that_a_vm_could_not_move_and_tenants_see_only_t
     let cloud = cloud_of(1, 2).await;
     cloud.typed(&format!("vm create waits {NEW} --flavor g5 --wait"));
     warning(&cloud, false).await;
+    let status = text(&cloud, "status").1;
+    assert!(status.contains("cannot lose the controller"), "its only controller is on no host: {status}");
     cloud.typed(&format!("vm create erp {NEW} --flavor g5 {MOVES} --wait"));
     assert!(warning(&cloud, true).await.contains("acme/erp cannot restart elsewhere"));
     let (exit, status) = text(&cloud, "status");

@@ -51,22 +51,27 @@ fn of_vm(state: &State, trial: &Trial, vm: &Vm, nodes: &BTreeSet<NodeId>, shared
         is_redundant: super::has_partner_outside(state, vm.id, nodes),
         has_local_data: is_local && vm.existed && !vm.disposable,
         backup_at: after.vms().get(&vm.id).and_then(|vm| after.safe_at(vm)),
+        // A disposable VM gives its disk up, also if no host has room for it.
+        data_loss: after.vms().get(&vm.id).map_or(DataLoss::None, |row| data_loss(vm, row)),
         ..entry(state, vm, if explained.is_some() { Fate::StaysDown } else { Fate::Stopped }, explained)
     }
 }
 
-fn restarted(state: &State, before: &Vm, after: &Vm, node: NodeId) -> VmForecast {
-    let loss = after.loss.filter(|_| before.existed && after.loss != before.loss);
-    let data_loss = match loss {
+fn data_loss(before: &Vm, after: &Vm) -> DataLoss {
+    match after.loss.filter(|_| before.existed && after.loss != before.loss) {
         None => DataLoss::None,
         Some(_) if before.disposable => DataLoss::Disposable,
         Some(_) => DataLoss::SinceBackup,
-    };
+    }
+}
+
+fn restarted(state: &State, before: &Vm, after: &Vm, node: NodeId) -> VmForecast {
+    let data_loss = data_loss(before, after);
     // A VM that was restored from another's backup, and has none of its own, goes back to that one.
     let base = state.images().get(&after.base()).map(crate::offsite::taken_at);
     VmForecast {
         destination: state.nodes().get(&node).map(|it| it.name.clone()).unwrap_or_default(),
-        backup_at: loss.and_then(|it| it.data_from.or(base)).filter(|_| data_loss == DataLoss::SinceBackup),
+        backup_at: after.loss.and_then(|it| it.data_from.or(base)).filter(|_| data_loss == DataLoss::SinceBackup),
         data_loss,
         ..entry(state, before, Fate::Restarts, None)
     }

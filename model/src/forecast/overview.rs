@@ -21,6 +21,8 @@ pub struct Overview {
     /// One for each host that is not down already, the worst first. Each lists only that host's own VMs.
     pub servers: Vec<Forecast>,
     pub site: SiteLoss,
+    /// A controller that shares its server with no host, and without which the quorum would stop.
+    pub critical_controller: Option<String>,
 }
 
 /// What a restore from the off-site store would bring back.
@@ -44,7 +46,14 @@ impl Forecaster<'_> {
         };
         let mut servers: Vec<Forecast> = hosts.map(|node| forecast(node.id)).collect();
         servers.sort_by_cached_key(|it| (std::cmp::Reverse(it.severity()), it.nodes.first().map(|it| it.1.clone())));
-        Overview { servers, site: site_loss(self.state) }
+        Overview { servers, site: site_loss(self.state), critical_controller: self.critical_controller() }
+    }
+
+    fn critical_controller(&self) -> Option<String> {
+        let working = || self.voters.iter().filter(|it| it.is_caught_up);
+        let has_spare = 2 * working().count().saturating_sub(1) > self.voters.len();
+        let alone = working().find(|it| !has_spare && self.state.node_of(it.id).is_none())?;
+        Some(self.state.controllers().get(&alone.id).map_or_else(|| alone.id.to_string(), |it| it.name.clone()))
     }
 }
 
@@ -87,6 +96,10 @@ impl Overview {
             _ if !worst.has_quorum() => format!("The cloud cannot lose {host} its quorum would stop."),
             (Some(Verdict::Stops), _) => format!("The cloud cannot lose {host} its storage would stop."),
             (_, count @ 1..) => format!("The cloud cannot lose {host} {} could not restart elsewhere.", vms(count)),
+            _ if self.critical_controller.is_some() => {
+                let name = self.critical_controller.as_deref().unwrap_or_default();
+                format!("The cloud cannot lose the controller {name}: its quorum would stop.")
+            }
             _ if down > 0 => {
                 format!("The cloud can lose any one server, but {} would wait for the host to return.", vms(down))
             }

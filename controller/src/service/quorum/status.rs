@@ -86,6 +86,11 @@ fn chosen_hosts(state: &State, asked: &proto::GetRecoveryPlanRequest) -> Result<
         return Err(ApiError::not_found(format!("no host has the label '{}'{choices}", asked.label)));
     }
     nodes.extend(labelled);
+    let all_lost = nodes.iter().map(|id| state.nodes().get(id).filter(|it| it.state == NodeState::Lost));
+    if let Some([first, ..]) = all_lost.collect::<Option<Vec<_>>>().as_deref() {
+        let why = format!("{} is lost already; 'trefoil recovery list' shows what has become of its VMs", first.name);
+        return Err(api::error::ErrorCode::Precondition.error(why));
+    }
     if nodes.is_empty() { Err(ApiError::invalid("name at least one host, or a label of hosts")) } else { Ok(nodes) }
 }
 
