@@ -91,7 +91,10 @@ pub(crate) fn tenant<'a>(state: &'a State, caller: &Caller, name: &str) -> Resul
         (Some(own), "") => state.tenants().get(&own).ok_or_else(|| missing(Noun::Tenant, &own.to_string())),
         (Some(own), _) => named().filter(|tenant| tenant.id == own).ok_or_else(|| missing(Noun::Tenant, name)),
         (None, "") => {
-            let is_ours = |tenant: &Tenant| tenant.name == "trefoil" || tenant.name.starts_with("trefoil-doctor-");
+            let is_ours = |tenant: &Tenant| {
+                tenant.name == "trefoil"
+                    || ["trefoil-doctor-", "trefoil-drill-"].iter().any(|it| tenant.name.starts_with(it))
+            };
             let has_others = state.tenants().values().any(|tenant| !is_ours(tenant));
             let mut all = state.tenants().values().filter(|tenant| !(has_others && is_ours(tenant)));
             match (all.next(), all.next()) {

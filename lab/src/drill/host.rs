@@ -30,6 +30,8 @@ pub enum Hurt {
 const LOST: Duration = Duration::from_secs(60);
 /// Time limit for machines to run elsewhere: an image may have to be fetched, and emulated machines start slowly.
 const ELSEWHERE: Duration = Duration::from_secs(180);
+/// Time limit for a VM that the forecast says stays down. It is enough to see a wrong forecast.
+const STRANDED_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit for a host to be back: it boots, its agent joins, and it sets aside the guests that were re-created elsewhere.
 const BACK: Duration = Duration::from_secs(120);
 /// Target time for declaring a host lost: a lease of five seconds that was renewed at the last moment, plus five seconds.
@@ -193,25 +195,25 @@ async fn spoken_for(stage: &mut Stage, scene: &Scene, at: Micros) {
 /// Checks that each machine runs on another host, according to both that host's processes and the cloud's reports.
 async fn elsewhere(stage: &mut Stage, scene: &Scene, at: Micros) {
     let host = scene.host.as_str();
-    for vm in &scene.machines {
+    let forecasts = stage.forecast.as_ref().map_or(&[][..], |it| &it.vms);
+    let is_stranded = |vm: &Vm| forecasts.iter().any(|it| it.id == vm.id && it.fate == "stays-down");
+    let mut vms: Vec<(bool, &Vm)> = scene.machines.iter().map(|vm| (is_stranded(vm), vm)).collect();
+    vms.sort_by_key(|(is_stranded, _)| *is_stranded);
+    for (is_stranded, vm) in vms {
         let id = vm.id.as_str();
         let what = format!("{id} runs on another host");
         // The limit counts from the fault, for all machines together.
-        let limit =
-            stage.max_outage.unwrap_or(ELSEWHERE).saturating_sub(Duration::from_micros(stage.record.now() - at));
-        let Some(ran) = stage.expect(&what, limit, |seen| seen.ran_elsewhere(id, host, at)).await else { continue };
+        let limit = stage.max_outage.unwrap_or(if is_stranded { STRANDED_TIMEOUT } else { ELSEWHERE });
+        let limit = limit.saturating_sub(Duration::from_micros(stage.record.now() - at));
+        let ran = stage.expect_of_vm(id, &what, limit, |seen| seen.ran_elsewhere(id, host, at)).await;
+        let Some(ran) = ran else { continue };
         stage.measure("its process runs elsewhere", ran - at, id, Some(STARTED_TARGET));
         let said = |seen: &Timeline| {
             let runs = |s: &&StatusChange| s.vm == id && s.status == "running" && s.node != host;
             seen.statuses.iter().filter(runs).map(|s| s.at_micros).find(|when| *when >= at)
         };
-        if let Some(ran) = stage.expect(&format!("the cloud says that {id} runs"), ELSEWHERE, said).await {
+        if let Some(ran) = stage.expect_of_vm(id, &format!("the cloud says that {id} runs"), ELSEWHERE, said).await {
             stage.measure("the cloud says that it runs", ran - at, id, None);
-        }
-        let now = ask::vm(&stage.client, &vm.tenant, id).await;
-        if let Some(loss) = now.ok().and_then(|now| now.loss) {
-            let taken = (loss.data_from_millis > 0).then(|| loss.at_millis.saturating_sub(loss.data_from_millis));
-            stage.losses.push(LossSeen { vm: id.to_owned(), window_millis: taken });
         }
     }
 }
@@ -250,11 +252,19 @@ async fn back(stage: &mut Stage, scene: &Scene, (fault, healing): (Micros, Micro
 async fn outcomes(stage: &mut Stage, scene: &Scene, fault: Micros, hurt: Hurt) -> Result<()> {
     for vm in scene.machines.iter().chain(&scene.others) {
         let (id, tenant) = (vm.id.as_str(), vm.tenant.as_str());
+        if stage.record.see().is_deleted(id) {
+            stage.findings.doubts.push(format!("{id} was deleted during the drill"));
+            continue;
+        }
         let is_settled = async |client: &api::client::Client| {
             Ok(matches!(ask::vm(client, tenant, id).await?.status(), VmStatus::Running | VmStatus::Stopped))
         };
         stage.reach(&format!("{id} has settled"), BACK, is_settled).await;
         let now = ask::vm(&stage.client, tenant, id).await?;
+        if let Some(loss) = now.loss.as_ref().filter(|_| now.loss != vm.loss) {
+            let taken = (loss.data_from_millis > 0).then(|| loss.at_millis.saturating_sub(loss.data_from_millis));
+            stage.losses.push(LossSeen { vm: id.to_owned(), window_millis: taken });
+        }
         let outage_micros = match (now.status(), hurt) {
             (VmStatus::Running, Hurt::Power) => {
                 let started =

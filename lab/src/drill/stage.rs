@@ -81,8 +81,19 @@ impl Stage {
 
     /// Waits until `look` finds something in the record. After `limit`, `what` counts as not recovered, and the drill continues.
     pub async fn expect<T>(&mut self, what: &str, limit: Duration, look: impl Fn(&Timeline) -> Option<T>) -> Option<T> {
+        self.expect_of_vm("", what, limit, look).await
+    }
+
+    /// As `expect`, but stops waiting when somebody deletes that VM.
+    pub async fn expect_of_vm<T>(
+        &mut self,
+        vm: &str,
+        what: &str,
+        limit: Duration,
+        look: impl Fn(&Timeline) -> Option<T>,
+    ) -> Option<T> {
         let asked = Instant::now();
-        loop {
+        while !self.record.see().is_deleted(vm) {
             // Call `look` outside the `if`, so that the record is unlocked before the message is recorded.
             let seen = look(&self.record.see());
             if let Some(seen) = seen {
@@ -97,6 +108,7 @@ impl Stage {
             }
             sleep(LOOK_AGAIN).await;
         }
+        None
     }
 
     /// Polls until the answer is true. After `limit`, the awaited condition counts as not recovered.

@@ -143,6 +143,10 @@ pub struct Latency {
 const MOST_MICROS: Micros = 60_000_000;
 
 impl Timeline {
+    pub fn is_deleted(&self, vm: &str) -> bool {
+        self.statuses.iter().any(|it| it.vm == vm && matches!(it.status.as_str(), "deleting" | "deleted"))
+    }
+
     pub fn phase(&self, kind: PhaseKind) -> Option<(Micros, Micros)> {
         let index = self.phases.iter().position(|phase| phase.kind == kind)?;
         let to = self.phases.get(index + 1).map_or(self.ended, |next| next.from_micros);

@@ -3,7 +3,11 @@
 //! Every controller is asked for the leader ten times a second, and the answer with the newest term counts. The rest is read
 //! linearizably, so nothing is recorded while there is no quorum.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use api::client::Client;
 use futures::future::join_all;
@@ -72,7 +76,10 @@ async fn watch_machines(client: Client, record: Arc<Record>) {
     let mut before: BTreeMap<String, (String, String)> = BTreeMap::new();
     while !record.is_over() {
         if let Ok(vms) = ask::vms(&client).await {
-            let at_micros = record.now();
+            let (at_micros, listed) = (record.now(), BTreeSet::from_iter(vms.iter().map(|vm| vm.id.clone())));
+            for (vm, (_, node)) in before.extract_if(.., |id, _| !listed.contains(id)) {
+                record.see().statuses.push(StatusChange { at_micros, vm, status: "deleted".into(), node });
+            }
             for vm in vms {
                 let now = (vm.status, vm.node);
                 if before.get(&vm.id) != Some(&now) {

@@ -95,6 +95,24 @@ fn node_power_fails_where_the_machine_fits_nowhere_else() {
 }
 
 #[test]
+#[ignore = "make test-long PART=drills"]
+fn node_power_waits_neither_for_a_stranded_nor_for_a_deleted_vm() {
+    let up = Up::begin();
+    tie_to_one_host(&|line| drop(up.typed(line)), &up.dir.join("disk.raw"));
+    let why = failure(&up, &["node-power"], "Forecast", || {});
+    assert!(why.contains("runs on another host") && !why.contains("not within 17"), "{why}");
+    let (child, mut told) = up.begin_drill(&["node-power", "--max-outage", "1h"]);
+    heard(&mut told, "is declared lost");
+    assert!(String::from_utf8_lossy(&up.run(&["recovery", "plan", "h1"]).stderr).contains("lost already"));
+    // Without --tenant: the drill's own tenant does not count.
+    up.ok(&["vm", "delete", "web", "--force"]);
+    let rest: Vec<String> = told.map_while(Result::ok).collect();
+    let (report, status) = report(&child.wait_with_output().unwrap());
+    assert_eq!(status, 6, "{rest:?}");
+    assert!(sentences(&report, "doubts").join("; ").contains("was deleted during the drill"), "{report}");
+}
+
+#[test]
 #[ignore = "needs root and libvirt: make test-long PART=drills"]
 fn node_partition_fails_where_the_machine_fits_nowhere_else() {
     let up = Up(testkit::up::Up::with_libvirt());
