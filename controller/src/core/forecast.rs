@@ -30,6 +30,8 @@ const PAUSE_FACTOR: u32 = 10;
 const MAX_PAUSE: Duration = Duration::from_secs(20);
 /// The hosts' load decides where VMs go, and changes without a log entry.
 const MAX_AGE: Duration = Duration::from_mins(15);
+/// A long overview lasts this many times its duration, so that an idle cloud of any size spends at most 1 % of a core on it.
+const MAX_AGE_FACTOR: u32 = 100;
 /// The niceness of a long forecast. A lower priority would starve it on a host that is busy with guests.
 const NICENESS: i32 = 10;
 
@@ -128,7 +130,10 @@ impl Core {
             let counts = |it: &model::state::Change| !matches!(it.noun, Noun::Node | Noun::Parameter | Noun::User);
             let is_unchanged =
                 self.replica.changes(latest.index, 1, counts).is_ok_and(|it| it.changes.is_empty() && it.upto >= index);
-            if is_unchanged && latest.inputs == inputs && latest.made_at.elapsed() < MAX_AGE {
+            if is_unchanged
+                && latest.inputs == inputs
+                && latest.made_at.elapsed() < MAX_AGE.max(latest.took * MAX_AGE_FACTOR)
+            {
                 (latest.index, latest.current_at) = (index, began);
                 return;
             }
