@@ -1,6 +1,9 @@
 //! Tests chains of a volume's backups, what their off-site files share, and `volume revert`.
 
-use model::command::{BackupMade, JobOutcome, JobReport};
+use model::{
+    VolumeAttachment,
+    command::{BackupMade, JobOutcome, JobReport, Plug, VolumeReport},
+};
 
 use super::*;
 
@@ -124,14 +127,32 @@ fn a_revert_keeps_name_and_size_and_each_snapshot_stays_usable() {
     }
     cloud.done(Command::Volume(VolumeCommand::Attach { volume: db(&cloud).id, vm: VM }));
     assert!(revert(&mut cloud, 1).unwrap_err().to_string().contains("may have volume db open"));
+}
 
+#[test]
+fn a_revert_makes_its_vms_scheduled_backup_due_when_the_volume_is_ready() {
+    let mut cloud = references::cloud_at(4);
     let schedule = Some(model::Schedule { every_millis: 86_400_000, ..Default::default() });
     cloud.done(Command::Vm(VmCommand::SetSchedule { vm: VM, schedule }));
     cloud.done(Command::Vm(VmCommand::SetPower { vm: VM, wanted: Wanted::Stopped, stop_grace_millis: 0 }));
     cloud.report(1, cloud.epoch(), Phase::Stopped).unwrap();
-    revert(&mut cloud, 1).unwrap();
+    cloud.done(volumes::volume("db", StoragePoolId::LOCAL, VolumeSource::Image(ImageId(1))));
+    for command in
+        [VolumeCommand::Attach { volume: DB, vm: VM }, VolumeCommand::Snapshot { volume: DB, name: "early".into() }]
+    {
+        cloud.do_jobs(NODE);
+        cloud.done(Command::Volume(command));
+    }
+    cloud.do_jobs(NODE);
+    let VolumeAttachment { revision, .. } = cloud.state.volumes().get(&DB).unwrap().attachment.unwrap();
+    let report = VolumeReport { volume: DB, vm: VM, epoch: cloud.epoch(), revision, plug: Plug::Closed(None) };
+    cloud.done(Command::Host(HostCommand::Report {
+        node: NODE,
+        incarnation: 1,
+        reports: vec![Report::Volume(report)],
+    }));
+    cloud.done(Command::Volume(VolumeCommand::Revert { volume: DB, snapshot: VolumeSnapshotId(1) }));
     assert!(cloud.vm().backups.due_at > Some(cloud.state.now()), "a backup now would lack the volume");
     cloud.do_jobs(NODE);
-    assert_eq!(db(&cloud).stage, Stage::Ready);
     assert!(cloud.vm().backups.due_at.is_some_and(|at| at <= cloud.state.now()));
 }

@@ -68,8 +68,10 @@ fn a_host_that_returns_late_frees_its_own_outage_and_not_the_run_elsewhere() {
 fn a_guest_that_a_lost_host_has_restarted_is_charged_from_that_start_once() {
     for (level, charged_from) in [(3, HOUR), (4, 1000)] {
         let mut cloud = priced(level);
+        cloud.done(Command::Cloud(CloudCommand::PauseRecovery { paused: true }));
         cloud.index = 200;
         cloud.lose(1).unwrap();
+        cloud.recover(cloud.epoch()).unwrap();
         cloud.attach(NODE);
         let outage = |from: u64, to: u64| {
             Report::Outage(Outage { vm: VM, from: Timestamp(from * 1000), to: Timestamp(to * 1000) })
