@@ -152,8 +152,8 @@ impl Service {
         let tenant = resolve::tenant(then, &call.caller, &body.tenant)?;
         let machine =
             then.vms_of_tenant(tenant.id).rfind(|vm| vm.name == body.machine || vm.id.to_string() == body.machine);
-        let volume = then.named::<model::Volume>(tenant.id, &body.machine).filter(|_| machine.is_none());
-        let volume = volume.or_else(|| then.volumes().get(&body.machine.parse().ok()?));
+        let volume = then.named::<model::Volume>(tenant.id, &body.machine);
+        let volume = volume.or_else(|| then.volumes().get(&body.machine.parse().ok()?)).filter(|_| machine.is_none());
         let has_level = self.core.replica.read(|state| state.knows(level::INCREMENTS));
         let sources = Sources::in_the_bucket(then);
         let source = volume.filter(|it| has_level && it.tenant == tenant.id).map(|it| sources.of_volume(it.id));
