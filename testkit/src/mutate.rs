@@ -82,10 +82,10 @@ impl Tree {
     /// When it does not run.
     pub fn cargo(&self, arguments: &[&str], release: bool) -> Result<Output> {
         let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        command.args(arguments).arg("--locked").current_dir(&self.path).env("CARGO_TARGET_DIR", self.build_folder());
-        if release {
-            command.arg("--release");
-        }
+        // What follows `--` is the test program's.
+        let (own, passed) = arguments.split_at(arguments.iter().position(|it| *it == "--").unwrap_or(arguments.len()));
+        command.args(own).arg("--locked").args(release.then_some("--release")).args(passed);
+        command.current_dir(&self.path).env("CARGO_TARGET_DIR", self.build_folder());
         command.output().context("cargo does not run")
     }
 
