@@ -201,3 +201,8 @@ fn has_partner_outside(state: &State, vm: VmId, nodes: &BTreeSet<NodeId>) -> boo
 fn is_meant_to_move(vm: &Vm) -> bool {
     is_wanted_on(vm) && Recovery::moves(vm.recovery)
 }
+
+/// Returns whether the VM has a local disk that matters, and no backup of it on another host.
+fn lacks_backup(state: &State, vm: &Vm) -> bool {
+    !vm.disposable && !state.has_only_volumes(vm) && state.safe_backup(vm).is_none()
+}

@@ -55,6 +55,10 @@ async fn a_half_full_cloud_warns_that_a_vm_could_not_move_and_tenants_see_only_t
     let plan = text(&cloud, &format!("recovery plan {host}")).1;
     assert!(plan.contains("stays down") && plan.contains("free 2 GiB of its memory"), "{plan}");
     assert_eq!(cloud.vm("erp").await.unwrap().status, "running");
+    let spare = cloud.vm("waits").await.unwrap().node;
+    cloud.typed("vm recovery waits restart-in-place");
+    let plan = text(&cloud, &format!("recovery plan {spare}")).1;
+    assert!(plan.contains("vm recovery waits available; and run 'trefoil backup create waits'"), "{plan}");
     cloud.refuses("recovery plan nowhere", "nowhere");
     cloud.refuses("recovery plan --host-label rack-9", "no host has the label");
 
@@ -74,13 +78,18 @@ async fn a_half_full_cloud_warns_that_a_vm_could_not_move_and_tenants_see_only_t
     let asked = GetRecoveryPlanRequest { nodes: vec![host], label: String::new() };
     assert!(owner.read(asked, async |mut stub: Stub, it| stub.get_recovery_plan(it).await).await.is_err());
 
-    let spare = cloud.vm("waits").await.unwrap().node;
     cloud.typed("vm delete waits --force --wait");
     warning(&cloud, false).await;
     cloud.typed(&format!("node cordon {spare}"));
     warning(&cloud, true).await;
     shows(&cloud, "recovery plan host-1,host-2", "add a host").await;
     shows(&cloud, &format!("recovery plan {}", cloud.vm("erp").await.unwrap().node), "node uncordon").await;
+
+    cloud.typed(&format!("node uncordon {spare}"));
+    cloud.typed(&format!("node label {spare} ssd"));
+    cloud.typed("setting set reserve-failover-capacity 1");
+    cloud.typed(&format!("vm create labelled {NEW} --flavor g1 {MOVES} --node-label ssd"));
+    shows(&cloud, "vm show labelled", "needs a host with its label").await;
     cloud.stop().await;
 }
 

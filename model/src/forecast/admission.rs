@@ -128,7 +128,11 @@ impl<'a> Admitted<'a> {
                 Err(next) => failure = next,
             }
         }
-        let who = if first.1 == vm { "this VM" } else { "another VM" };
+        let who = match state.vms().get(&vm) {
+            _ if first.1 != vm => "another VM",
+            Some(row) if state.need(row).label.is_some() => "this VM, which needs a host with its label,",
+            _ => "this VM",
+        };
         let name = setting::RESERVE_FAILOVER_CAPACITY;
         Err((
             vm,
@@ -152,8 +156,7 @@ impl<'a> Admitted<'a> {
 fn assume_protected(trial: &mut Trial, id: VmId) {
     let state = &mut trial.state;
     let Some(vm) = state.vms().get(&id).filter(|vm| super::is_wanted_on(vm)) else { return };
-    let lacks_backup =
-        is_meant_to_move(vm) && !vm.disposable && !state.has_only_volumes(vm) && state.safe_backup(vm).is_none();
+    let lacks_backup = is_meant_to_move(vm) && super::lacks_backup(state, vm);
     if lacks_backup || !vm.existed || vm.started_at.is_none() {
         let (disposable, phase) = (vm.disposable || lacks_backup, vm.phase.or(Some(Phase::Running)));
         state.put_vm(Vm { existed: true, disposable, phase, started_at: Some(trial.now), ..vm.clone() });

@@ -82,7 +82,9 @@ fn why_it_stays(state: &State, after: &State, vm: &Vm, shared: &Forecast) -> Exp
     let row = after.vms().get(&vm.id).unwrap_or(vm);
     let host = vm.placement.and_then(|it| after.nodes().get(&it.node));
     if !vm.recovery.moves() {
-        let remedy = format!("trefoil vm recovery {name} available");
+        // The policy alone does not help a VM whose data is only on its host.
+        let further = local_data(state, vm).map(|(_, _, step)| format!("; and {step}")).unwrap_or_default();
+        let remedy = format!("trefoil vm recovery {name} available{further}");
         return (Obstacle::Policy, format!("its recovery policy is {}", vm.recovery), remedy);
     }
     if !shared.has_quorum() {
@@ -94,10 +96,20 @@ fn why_it_stays(state: &State, after: &State, vm: &Vm, shared: &Forecast) -> Exp
     if row.placement.is_none() || after.awaits_other_host(row) {
         return (Obstacle::NoHost, String::new(), String::new());
     }
+    local_data(state, vm).unwrap_or_else(|| missing_backup(state, vm))
+}
+
+/// Finds data without which the VM cannot leave its host.
+fn local_data(state: &State, vm: &Vm) -> Option<Explained> {
     if let Some(volume) = state.tying_volume(vm) {
-        let remedy = format!("move it to a Ceph pool with 'trefoil volume move {} POOL'", volume.name);
-        return (Obstacle::LocalVolume, format!("its volume {} is on that host", volume.name), remedy);
+        let remedy = format!("move {0} to a Ceph pool with 'trefoil volume move {0} POOL'", volume.name);
+        return Some((Obstacle::LocalVolume, format!("its volume {} is on that host", volume.name), remedy));
     }
+    super::lacks_backup(state, vm).then(|| missing_backup(state, vm))
+}
+
+fn missing_backup(state: &State, vm: &Vm) -> Explained {
+    let name = &vm.name;
     let remedy = match state.backups_of(vm.id).next_back().map(|it| state.safety(it)) {
         Some(Safety::Copying(why)) => format!("wait for its backup: {why}"),
         _ => format!(

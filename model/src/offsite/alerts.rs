@@ -41,7 +41,7 @@ fn of_problem(problem: OffsiteProblem, text: &str) -> Alert {
         P::Superseded => (
             "offsite-superseded",
             "has a second history of this cloud, which a restore could take",
-            "Switch one of the two clouds off, and run 'trefoil offsite reclaim' in the other. Until then, nothing in the bucket is deleted."
+            "If two clouds use the bucket, switch one off. Run 'trefoil offsite reclaim' in the cloud that counts. Until then, nothing in the bucket is deleted."
                 .into(),
         ),
         P::DrillOverdue => ("offsite-drill", "is overdue for its drill", "Run 'trefoil offsite drill'.".to_owned()),
