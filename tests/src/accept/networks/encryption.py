@@ -218,4 +218,11 @@ def new_key():
     tell("the connection goes on after a host has lost its device and its key, and nothing was clear meanwhile")
 
 
-play(start, [set_up, host_without_module, connect, switch_off, switch_on, new_key], lambda: stock("down"))
+def stop():
+    # `down` kills all that runs in the switch's namespace.
+    set_namespace(first_namespace)
+    stock("down")
+
+
+with open("/proc/self/ns/net") as first_namespace:
+    play(start, [set_up, host_without_module, connect, switch_off, switch_on, new_key], stop)
