@@ -140,6 +140,8 @@ pub(super) fn uefi(stock: &Stock) -> Result<String> {
 }
 
 pub(super) fn apart(stock: &Stock) -> Result<String> {
+    // The released program has started it as root, and only `change_over` ends that.
+    stock.ask("vm stop old --grace 0 --wait")?;
     // A uid is used again after its guest has stopped.
     stock.create(1, "stopped", &format!("{SECTOR} --data-disk db=16M"))?;
     stock.each("stopped", "backup create stopped --wait; vm stop stopped --grace 0 --wait")?;
