@@ -197,6 +197,7 @@ fn two_runners_share_the_pieces_and_the_record_of_one_commit() {
 #[test]
 fn a_round_goes_on_after_a_fix() {
     let project = Project::new();
+    project.write_set("release", &[("first", 1), ("third", 1)]);
     project.write("clone/bug", "");
     project.commit();
     assert_eq!(project.qualify(&[]).0, 1);
@@ -204,6 +205,9 @@ fn a_round_goes_on_after_a_fix() {
     project.commit();
     let (status, ran) = project.qualify(&["--since", "HEAD~"]);
     assert_eq!((status, names(&ran)), (0, vec!["first"]));
+    let page = project.page();
+    let summary = page.lines().find(|line| line.contains("The release set")).unwrap();
+    assert_eq!(summary.matches("1 pass at ").count(), 2, "one piece at each commit: {summary}");
     assert_eq!(project.qualify(&["--since", "HEAD", "--commit", "HEAD~"]), (2, vec![]));
     assert_eq!(project.qualify(&["--since", "HEAD"]).1.len(), 2, "earlier passes do not count");
 }
