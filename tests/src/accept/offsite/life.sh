@@ -64,12 +64,9 @@ END
 }
 
 restore_site() {
-  local i join
-  join=$(by_manual offsite-restore | grep '^trefoil setup --join')
-  for i in 2 3; do on $i "$join"; done
-  cp "$dir/3/root/etc/trefoil/client.toml" "$dir"
-  on 1 "$(manual offsite.md offsite-map | sed 's/ fast/ ceph/')"
+  by_manual offsite-restore-storage | join_both
   settle
+  says 'ceph-2 True' field 'it["storage_pool"], it["loses_nothing"]' vm show db
 }
 
 tell "Three servers get the packages of $released, guests, a volume, a load balancer and backups"
