@@ -110,11 +110,8 @@ tell 'Each server gives a disk to Ceph, and db moves there with its volume'
 for i in 1 2 3; do on $i "$(manual install.md setup-storage | as_files)"; done
 await is_well
 began=$SECONDS
-t vm stop db --wait
-t vm move-disk db ceph --wait
-t volume move data ceph --wait
-t vm start db --wait
-says 'ceph True' field 'it["storage_pool"], it["loses_nothing"]' vm show db
+on 1 "export TREFOIL_TENANT=acme; $(manual storage.md storage-move-vm)"
+says 'ceph True available' field 'it["storage_pool"], it["loses_nothing"], it["recovery"]' vm show db
 check 1 $((SECONDS - began))
 
 tell 'The tunnels are encrypted'
