@@ -30,7 +30,23 @@ pub(super) fn run(script: &mut Command, tell: impl Fn(&str)) -> Result<Seen> {
     let last = said.iter().rev().find_map(|line| line.strip_prefix("== ")).unwrap_or_default();
     match story.wait()?.code() {
         Some(0) => Ok(Seen::Reached(last.into())),
-        Some(SKIPPED) => Ok(Seen::Skipped(said.join("; "))),
+        Some(SKIPPED) => {
+            // The reason follows the last step, and the output of earlier steps would hide it.
+            let last_step = said.iter().rposition(|line| line.starts_with("== ")).unwrap_or_default();
+            Ok(Seen::Skipped(said[last_step..].join("; ").trim_start_matches("== ").into()))
+        }
         _ => bail!("{}", said[said.len().saturating_sub(MAX_QUOTED_LINES)..].join("\n")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_skipped_story_gives_its_last_step_and_the_reason() {
+        let script = "echo '== first'; echo noise; echo '== second'; echo 'no WireGuard' >&2; exit 3";
+        let seen = run(Command::new("sh").args(["-c", script]), |_| {}).unwrap();
+        assert!(matches!(seen, Seen::Skipped(why) if why == "second; no WireGuard"));
     }
 }
