@@ -199,3 +199,10 @@ fn a_connection_outlasts_switching_encryption_with_failovers_and_a_host_that_is_
     let _alone = turn("machines");
     run_story("encryption").unwrap().expect("encryption on Debian 13");
 }
+
+#[test]
+#[ignore = "make test-long PART=encryption"]
+fn a_cloud_of_the_last_release_gains_encryption_after_its_upgrade() {
+    let _alone = turn("machines");
+    run_story("encryption_upgrade").unwrap().expect("encryption after an upgrade");
+}

@@ -26,11 +26,12 @@ SHARE, NEIGHBOUR, HOSTS = DIR / "share", "192.0.2.254", ["rack1", "rack2"]
 SLOW = 300
 ETH_P_ALL = 3
 PLUG = """bridge=$(ip -br link | grep -o '^tfb[a-z]*'); tap=tfn${bridge#tfb}$(echo $mac | tr -d : | cut -c5-)
-ip netns add guest; ip link add $tap mtu 1390 master ${bridge}1 up type veth peer name eth0 address $mac mtu 1390 netns guest
+ip netns add guest; ip link add $tap mtu $mtu master ${bridge}1 up type veth peer name eth0 address $mac mtu $mtu netns guest
 ip -n guest link set eth0 up; ip -n guest address add $address/24 dev eth0
 setsid ip netns exec guest chrt 50 python3 -S /share/stream.py $role >/share/$address.log 2>&1 &"""
 os.environ.update(TREFOIL_CONFIG=f"{DIR}/c1/client.toml", TREFOIL_TENANT="acme")
 markers = 0
+first_namespace = open("/proc/self/ns/net")
 
 
 def stock(*words, **options):
@@ -46,19 +47,20 @@ def on_both(work):
         return list(pool.map(work, (1, 2)))
 
 
-def start_controller(number):
+def start_controller(number, program=PROGRAM):
     with open(DIR / f"c{number}.log", "a") as log:
-        words = [PROGRAM, "controller", "run", "--data", DIR / f"c{number}"]
+        words = [program, "controller", "run", "--data", DIR / f"c{number}"]
         process = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
     (DIR / f"c{number}.pid").write_text(str(process.pid))
 
 
-def found():
+def found(program):
     for number in (1, 2, 3):
         address = f"{NEIGHBOUR}:{7469 + number}"
         verb = "init" if number == 1 else f"join --token {trefoil('quorum token --role controller')}"
-        trefoil(f"controller {verb} --data {DIR}/c{number} --advertise {address} --listen {address} --name c{number} --timing noisy")
-        start_controller(number)
+        line = f"controller {verb} --data {DIR}/c{number} --advertise {address} --listen {address} --name c{number} --timing noisy"
+        run(program, *line.split())
+        start_controller(number, program)
         until("it votes", lambda: [it["role"] in ("leader", "voter") for it in ask("quorum status")["controllers"]] == [True] * number)
     for line in ["quorum save-endpoints", "setting set node-silence-millis 30000", "tenant create acme"]:
         trefoil(line)
@@ -73,7 +75,14 @@ def watch_wire():
         markers += is_clear
 
 
-def start():
+def install(program, tree):
+    run("strip", "-o", SHARE / "trefoil", program)
+    shutil.copytree(tree / "packaging", SHARE / "packaging", dirs_exist_ok=True)
+    commands = (tree / "docs/operating/install-by-hand.md").read_text().split("```sh install-by-hand\n")[1].split("```")[0]
+    on_both(lambda host: on(host, f"cd /share\n{commands}"))
+
+
+def start(program=PROGRAM, tree=TREE):
     is_new = not DIR.exists()
     if is_new:
         stock("up")
@@ -81,12 +90,9 @@ def start():
         set_namespace(switch)
     threading.Thread(target=watch_wire, daemon=True).start()
     if is_new:
-        found()
-        run("strip", "-o", SHARE / "trefoil", PROGRAM)
-        shutil.copytree(TREE / "packaging", SHARE / "packaging")
+        found(program)
         shutil.copy(HERE / "stream.py", SHARE)
-        install = (TREE / "docs/operating/install-by-hand.md").read_text().split("```sh install-by-hand\n")[1].split("```")[0]
-        on_both(lambda host: on(host, f"cd /share\n{install}"))
+        install(program, tree)
 
 
 def doctor(host):
@@ -135,17 +141,21 @@ def set_up():
     tell("'setup --encrypt-tunnels' switches it on, and is refused on a host without WireGuard")
 
 
-def host_without_module():
+def create_machines():
     (DIR / "idle.raw").write_bytes(b"\xfa\xf4".ljust(510, b"\0") + b"\x55\xaa".ljust((1 << 20) - 510, b"\0"))
     for line in [f"image import {DIR}/idle.raw --name idle", "network create blue --range 10.0.0.0/24"]:
         until(line, lambda: trefoil(line), SLOW, 2)
     trefoil("security-group create default --in all")
-    assert ask("network show blue")["mtu"] == 1390
     for number, host in enumerate(HOSTS, 1):
         only_on(host, HOSTS)
         trefoil(f"vm create m{number} --image idle --cpus 1 --memory 32M --disk 64M --network blue,ip=10.0.0.1{number}")
         if number == 1:
             until("it has a host", lambda: ask("vm show m1")["node"])
+
+
+def host_without_module():
+    create_machines()
+    assert ask("network show blue")["mtu"] == 1390
     said = doctor(2)
     assert "lacks WireGuard" in said and not ask("vm show m2")["node"], said
     tell(f"doctor on that host: {said}")
@@ -155,13 +165,18 @@ def host_without_module():
     tell("it gets a machine only when it has the module")
 
 
-def connect():
+def open_connection():
+    mtu = ask("network show blue")["mtu"]
     for number, role in [(2, "serve"), (1, "call 10.0.0.12 /share/counts")]:
         trefoil(f"vm stop m{number} --grace 0 --wait")
-        on(number, f"mac={ask(f'vm show m{number}')['nics'][0]['mac']} address=10.0.0.1{number} role='{role}'\n{PLUG}")
+        on(number, f"mac={ask(f'vm show m{number}')['nics'][0]['mac']} mtu={mtu} address=10.0.0.1{number} role='{role}'\n{PLUG}")
         if number == 2:
             until("it listens", lambda: on(2, "ip netns exec guest ss -Hltn"), SLOW)
     until("the connection is there", counts, SLOW)
+
+
+def connect():
+    open_connection()
     assert not is_clear() and markers == 0
     tell(f"no packet was clear, not even the first; doctor: {doctor(1)}")
 
@@ -224,5 +239,5 @@ def stop():
     stock("down")
 
 
-with open("/proc/self/ns/net") as first_namespace:
+if __name__ == "__main__":
     play(start, [set_up, host_without_module, connect, switch_off, switch_on, new_key], stop)
