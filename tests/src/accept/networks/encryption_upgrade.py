@@ -1,5 +1,5 @@
 #!/usr/bin/python3 -B
-"""A cloud of the last release is upgraded, and then encrypts its tunnels. The hosts and the connection are those of encryption.py."""
+"""A cloud of 0.2.0, the last release without encryption, is upgraded and then encrypts its tunnels. The set-up is encryption.py's."""
 
 import os
 import signal
