@@ -244,6 +244,15 @@ pub fn plain_name(text: &str, kept: &str, most_bytes: usize) -> Option<String> {
     Some(name.trim_matches(|c: char| !c.is_ascii_alphanumeric()).to_owned()).filter(|name| !name.is_empty())
 }
 
+/// Connected, such a NIC could take a living server's address.
+fn disconnected(nic: &str) -> String {
+    format!("the disconnected NIC {nic}")
+}
+
+fn other_architecture(name: &str) -> String {
+    format!("it is for the architecture {name:?}, and hosts run x86-64")
+}
+
 const HAS_SNAPSHOTS: &str = "it has snapshots; delete them there first, so that its disks hold all its data";
 const IS_SUSPENDED: &str = "it is suspended; resume it there, and shut it down";
 
@@ -256,5 +265,19 @@ impl crate::proto::ImportCheck {
             ("Differs", &self.left_out),
             ("Do last", &self.last_steps),
         ]
+    }
+}
+
+impl crate::proto::ImportChecks {
+    /// Adds an obstacle to each VM that would get the name or a MAC address of an earlier one.
+    pub fn note_clashes(&mut self) {
+        let mut taken = std::collections::BTreeMap::new();
+        for vm in &mut self.vms {
+            let macs = vm.macs.iter().map(|mac| format!("the MAC address {}", mac.to_ascii_lowercase()));
+            for what in macs.chain((!vm.name.is_empty()).then(|| format!("the name {}", vm.name))) {
+                let first = taken.entry(what.clone()).or_insert_with(|| vm.source.clone());
+                vm.obstacles.extend((*first != vm.source).then(|| format!("{first} gets {what} too; give it another")));
+            }
+        }
     }
 }

@@ -22,7 +22,7 @@ pub enum Command {
     /// Disks that outlive a VM, and can be attached while it runs
     #[command(subcommand)]
     Volume(storage::volume::VolumeCommand),
-    /// Where volumes are stored: on the hosts, or in Ceph
+    /// Where volumes are stored: on the hosts, in Ceph, or on NFS
     #[command(subcommand)]
     StoragePool(storage::storage_pool::StoragePoolCommand),
     /// Backups of VMs, and restores from them

@@ -247,6 +247,11 @@ fn said(panic: &(dyn Any + Send)) -> String {
     text.unwrap_or("it panicked").split("Stack backtrace").next().unwrap_or_default().trim().to_owned()
 }
 
+fn median(mut times: Vec<Duration>) -> Duration {
+    times.sort();
+    (times[(times.len() - 1) / 2] + times[times.len() / 2]) / 2
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -173,3 +173,23 @@ async fn what_stands_in_the_way_is_listed_and_refused_before_any_change() {
     site.cloud.typed(&format!("vm import nas: --descriptor {} --source-is-off --wait", descriptor.display()));
     assert!(site.cloud.typed("vm show db").to_string().contains("for a second host with room"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_check_finds_a_wrong_file_a_twin_and_a_copy_that_could_never_run() {
+    let site = Site::new(1).await;
+    site.write("old/shop/twin.vmx", VMX);
+    let told = site.refusal("vm import nas:old --check");
+    for what in ["the name web-shop", "the MAC address 00:50:56:00:00:07"] {
+        assert!(told.contains(&format!("nas:old/shop/shop.vmx gets {what} too")), "{told}");
+    }
+    site.write("1.conf", "boot: order=scsi0\nscsi0: other:1/disk.raw,size=32G\nmemory: 64");
+    site.write("images/1/disk.raw", "\0");
+    assert!(site.refusal("vm import nas:1.conf --source-is-off").contains("has 32 GiB by the descriptor"));
+    site.cloud.typed("storage-pool set nas --size 5MiB");
+    for line in [IMPORT, &format!("{IMPORT} --check")] {
+        assert!(site.refusal(line).contains("8 MiB"), "{}", site.refusal(line));
+    }
+    site.cloud.typed("storage-pool set nas --size 1G");
+    let output = site.cloud.trefoil(&format!("{IMPORT} --map-network Bleu=blue").split(' ').collect::<Vec<_>>());
+    assert!(String::from_utf8_lossy(&output.stderr).contains("warning: no mapping names \"Blue\""), "{output:?}");
+}

@@ -1,7 +1,7 @@
 //! Reads the XML of a libvirt domain, as `virsh dumpxml` prints it.
 
 use super::{
-    Descriptor, Disk, Origin,
+    Descriptor, Disk, Origin, disconnected, other_architecture,
     xml::{self, Element},
 };
 use crate::{Firmware, quantity};
@@ -39,12 +39,16 @@ pub(super) fn read(text: &str) -> Result<Option<Descriptor>, String> {
     };
     let machine = os.and_then(|it| child(it, "type")).map_or("", |it| it.get("arch"));
     if !["", "x86_64", "i686"].contains(&machine) {
-        found.obstacles.push(format!("it is for the architecture {machine:?}, and hosts run x86-64"));
+        found.obstacles.push(other_architecture(machine));
     }
     if os.and_then(|it| child(it, "kernel")).is_some() {
         found.obstacles.push("it boots a kernel from its host, and not from its disk".into());
     }
     for card in devices.iter().copied().filter(|it| it.name() == "interface") {
+        if attribute(card, "link", "state") == "down" {
+            found.left_out.push(disconnected(attribute(card, "mac", "address")));
+            continue;
+        }
         let names = ["portgroup", "network", "bridge", "dev"].map(|name| attribute(card, "source", name));
         let network = names.into_iter().find(|it| !it.is_empty()).unwrap_or_default();
         let network = match child(card, "vlan").map(|it| attribute(it, "tag", "id")) {

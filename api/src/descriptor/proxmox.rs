@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Descriptor, Disk, HAS_SNAPSHOTS, IS_SUSPENDED, Origin};
+use super::{Descriptor, Disk, HAS_SNAPSHOTS, IS_SUSPENDED, Origin, disconnected, other_architecture};
 use crate::Firmware;
 
 const BUSES: [&str; 4] = ["virtio", "scsi", "sata", "ide"];
@@ -14,6 +14,19 @@ const LEFT_OUT: [(&str, &str); 6] = [
     ("audio", "the sound card"),
     ("virtiofs", "the shared folder"),
     ("ipconfig", "the cloud-init setting"),
+];
+
+/// The settings of a VM that no import carries over.
+const SETTINGS: [(&str, &str); 3] =
+    [("args", "its own arguments for QEMU"), ("protection", "its protection"), ("startup", "its start order")];
+/// The same for the options of a NIC or a disk.
+const OPTIONS: [(&str, &str); 6] = [
+    ("firewall", "the firewall"),
+    ("trunks", "the VLAN trunks"),
+    ("mtu", "the MTU"),
+    ("rate", "the rate limit"),
+    ("ro", "the write protection"),
+    ("serial", "the serial number"),
 ];
 
 struct Settings<'a>(BTreeMap<&'a str, &'a str>);
@@ -53,15 +66,21 @@ pub(super) fn read(text: &str) -> Option<Descriptor> {
         lock => found.obstacles.push(format!("Proxmox has locked it for {lock:?}; wait until that has ended")),
     }
     found.left_out.extend(lines().any(|line| line == "[PENDING]").then(|| "its pending changes".into()));
-    found.left_out.extend(all.0.contains_key("args").then(|| "its own arguments for QEMU".into()));
+    found.left_out.extend(SETTINGS.iter().filter(|(key, _)| !["", "0"].contains(&all.get(key))).map(|it| it.1.into()));
+    if !["", "x86_64"].contains(&all.get("arch")) {
+        found.obstacles.push(other_architecture(all.get("arch")));
+    }
     for (key, card) in all.devices("net") {
+        if option(card, "link_down") == Some("1") {
+            found.left_out.push(disconnected(key));
+            continue;
+        }
         let (model, mac) = card.split(',').next().and_then(|it| it.split_once('=')).unwrap_or_default();
         let (bridge, tag) = (option(card, "bridge").unwrap_or_default(), option(card, "tag"));
         let network = tag.map_or_else(|| bridge.into(), |tag| format!("{bridge}.{tag}"));
         let (model, mac) = (option(card, "model").unwrap_or(model), option(card, "macaddr").unwrap_or(mac));
         found.add_card(&network, if mac.contains(':') { mac } else { "" }, model);
-        found.left_out.extend((option(card, "firewall") == Some("1")).then(|| format!("the firewall of {key}")));
-        found.left_out.extend((option(card, "link_down") == Some("1")).then(|| format!("that {key} is disconnected")));
+        found.left_out.extend(left_out_of(key, card));
     }
     add_disks(&all, &mut found);
     for (kind, what) in LEFT_OUT {
@@ -90,7 +109,9 @@ fn add_disks(all: &Settings, found: &mut Descriptor) {
             found.obstacles.push(format!("it has an unused disk with the name of {volume:?}; remove that there first"));
         } else {
             let extension = path.rsplit('.').next().unwrap_or_default();
-            found.disks.push(Disk::of(path, option(drive, "format").unwrap_or(extension)));
+            let capacity_bytes = option(drive, "size").and_then(size);
+            found.disks.push(Disk { capacity_bytes, ..Disk::of(path, option(drive, "format").unwrap_or(extension)) });
+            found.left_out.extend(left_out_of(key, drive));
             let bus = key.trim_end_matches(char::is_numeric);
             buses.push(if bus == "scsi" { all.get("scsihw") } else { bus }.to_owned());
             storages.insert(storage);
@@ -101,6 +122,16 @@ fn add_disks(all: &Settings, found: &mut Descriptor) {
         found.obstacles.push(format!("its disks are in several storages ({named}); move all to the NFS storage first"));
     }
     found.note_buses(&buses);
+}
+
+fn left_out_of(key: &str, device: &str) -> impl Iterator<Item = String> {
+    let is_set = |name| option(device, name).is_some_and(|it| it != "0");
+    OPTIONS.into_iter().filter(move |(name, _)| is_set(name)).map(move |(_, what)| format!("{what} of {key}"))
+}
+
+/// Reads a size such as `32G`, whose units are binary. One without a unit is in bytes.
+fn size(text: &str) -> Option<u64> {
+    text.parse().ok().or_else(|| crate::quantity::bytes(&format!("{text}iB")).ok())
 }
 
 /// Returns one value of a list such as `nas:100/disk.raw,size=4G`.

@@ -168,3 +168,21 @@ fn only_a_flat_vmdk_is_opened_and_its_file_may_have_any_name() {
         assert!(vmdk::flat_file(text.as_bytes()).unwrap_err().contains(why), "{why}");
     }
 }
+
+#[test]
+fn a_disconnected_nic_stays_behind_and_what_is_not_carried_over_is_named() {
+    for text in [
+        format!("{VMX}ethernet0.startConnected = \"FALSE\""),
+        CONF.replace("tag=20", "link_down=1"),
+        XML.replace("</interface>", "<link state='down'/></interface>"),
+    ] {
+        let vm = read(&text).unwrap();
+        assert!(vm.cards.is_empty() && vm.left_out.concat().contains("the disconnected NIC"), "{vm:?}");
+    }
+    let conf = format!("{CONF}protection: 1").replace("tag=20", "trunks=10;20,firewall=0").replace("iothread", "ro");
+    let left_out = read(&conf).unwrap().left_out;
+    assert_eq!(left_out, ["its protection", "the VLAN trunks of net0", "the write protection of scsi1"]);
+    assert_eq!(read(CONF).unwrap().disks[0].capacity_bytes, Some(4 << 30));
+    assert!(obstacles(&format!("{CONF}arch: aarch64")).contains("architecture"));
+    assert_eq!(read(&VMX.replace("VM Network", "10.1.2.0%2f24")).unwrap().cards, ["10.1.2.0/24"]);
+}

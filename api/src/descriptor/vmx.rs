@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Descriptor, Disk, IS_SUSPENDED, Origin, ovf::is_windows};
+use super::{Descriptor, Disk, IS_SUSPENDED, Origin, disconnected, ovf::is_windows};
 use crate::Firmware;
 
 /// The kinds of disk controller, in the order in which VMware's firmware tries them.
@@ -27,9 +27,14 @@ pub(super) fn settings(text: &str) -> BTreeMap<String, String> {
         let value = value.strip_prefix('"').and_then(|rest| rest.split('"').next()).unwrap_or(value);
         // VMware escapes a byte as `|22`.
         let escaped = value.replace('%', "%25").replace('|', "%");
-        (key.trim().to_ascii_lowercase(), percent_encoding::percent_decode_str(&escaped).decode_utf8_lossy().into())
+        (key.trim().to_ascii_lowercase(), unescaped(&escaped))
     };
     pairs.map(setting).collect()
+}
+
+/// vSphere's names have `%2f` for a slash.
+fn unescaped(text: &str) -> String {
+    percent_encoding::percent_decode_str(text).decode_utf8_lossy().into()
 }
 
 /// Returns `None` if the text is no `.vmx`.
@@ -42,7 +47,7 @@ pub(super) fn read(text: &str) -> Option<Descriptor> {
     let is_uefi = all.get("firmware").eq_ignore_ascii_case("efi");
     let mut found = Descriptor {
         origin: Origin::Vmware,
-        name: percent_encoding::percent_decode_str(all.get("displayname")).decode_utf8_lossy().into(),
+        name: unescaped(all.get("displayname")),
         vcpus: all.get("numvcpus").parse().unwrap_or(1),
         memory_bytes: all.get("memsize").parse::<u64>().unwrap_or(0).saturating_mul(1 << 20),
         firmware: Some(if is_uefi { Firmware::Uefi } else { Firmware::Bios }),
@@ -63,9 +68,10 @@ pub(super) fn read(text: &str) -> Option<Descriptor> {
         let is_static = get("addresstype").eq_ignore_ascii_case("static");
         let mac = first(if is_static { &["address"] } else { &["generatedaddress", "address"] });
         let network = first(&["networkname", "dvs.portgroupid", "opaquenetwork.id", "vnet", "connectiontype"]);
-        found.add_card(network, mac, get("virtualdev"));
         if get("startconnected").eq_ignore_ascii_case("false") {
-            found.left_out.push(format!("that {card} is disconnected"));
+            found.left_out.push(disconnected(card));
+        } else {
+            found.add_card(&unescaped(network), mac, get("virtualdev"));
         }
     }
     add_disks(&all, &mut found);
@@ -96,6 +102,8 @@ fn add_disks(all: &Settings, found: &mut Descriptor) {
         } else if is_shared {
             found.obstacles.push(format!("it shares its disk {file:?} with other VMs"));
         } else {
+            let forgets = get("mode").to_ascii_lowercase().contains("nonpersistent");
+            found.left_out.extend(forgets.then(|| format!("the reset of {drive} at each power-off")));
             found.disks.push(Disk::of(&file.replace('\\', "/"), "vmdk"));
             buses.push(all.get(&format!("{controller}.virtualdev")).to_ascii_lowercase());
         }

@@ -60,7 +60,7 @@ pub(super) fn merge(sent: &Fields, present: &Present, method: &str) -> Merged {
     let mut names: Vec<&str> = sent.iter().filter_map(|(name, _)| name.strip_prefix(WAS)).collect();
     names.dedup();
     let mut form: Fields = sent.iter().filter(|(name, _)| !names.contains(&&**name)).cloned().collect();
-    let (mut conflicts, mut untouched) = (Vec::new(), Vec::new());
+    let (mut conflicts, mut untouched, mut emptied) = (Vec::new(), Vec::new(), Vec::new());
     for &name in &names {
         let (was, typed) = (all(&format!("{WAS}{name}")), all(name));
         let is_touched = was.len() != typed.len() || typed.iter().any(|value| !was.contains(value));
@@ -84,6 +84,7 @@ pub(super) fn merge(sent: &Fields, present: &Present, method: &str) -> Merged {
         };
         form.extend(merged.texts().into_iter().map(|text| (name.to_owned(), text.to_owned())));
         untouched.extend((!is_touched).then_some(name));
+        emptied.extend((is_touched && typed.is_empty()).then_some(name));
     }
     // An untouched field that the call cannot do without is sent with its present value, under the thing's revision.
     let is_kept = |name: &str| {
@@ -93,7 +94,10 @@ pub(super) fn merge(sent: &Fields, present: &Present, method: &str) -> Merged {
     };
     let is_left_out = |name: &str| untouched.contains(&name) && (present.base.is_some() || is_kept(name));
     let is_sent = |(name, _): &&(String, String)| !is_left_out(name);
-    let call = (untouched.len() < names.len()).then(|| form.iter().filter(is_sent).cloned().collect());
+    // Left out, an emptied field would keep its value.
+    emptied.retain(|name| present.base.is_none() && !name.contains('.') && is_kept(name));
+    let clears = emptied.into_iter().map(|name| ("_clear".to_owned(), name.to_owned()));
+    let call = (untouched.len() < names.len()).then(|| form.iter().filter(is_sent).cloned().chain(clears).collect());
     Merged { form, call, conflicts }
 }
 

@@ -185,7 +185,7 @@ fn fill(asked: &mut Asked, fields: &Fields) -> Result<(), ApiError> {
         // A field inside a message is empty already, and has no other way to say so.
         if asked.given.insert(name.clone()) && !name.contains('.') {
             let cleared = asked.message.try_set_field_by_name(name, Value::String(String::new()));
-            cleared.map_err(|_| ApiError::invalid(format!("{name} is no text that can be cleared")))?;
+            cleared.map_err(|_| ApiError::invalid(format!("{name}: it is empty; type a value")).about(name))?;
         }
     }
     drop_blank_items(&mut asked.message);

@@ -73,7 +73,9 @@ impl Unit {
         match self {
             _ if value == u64::MAX => "unlimited".into(),
             Self::Bytes => Some(api::size_text(value))
-                .filter(|text| quantity::size(text) == Ok(value))
+                .into_iter()
+                .chain([format!("{} MiB", value >> 20)])
+                .find(|text| quantity::size(text) == Ok(value))
                 .unwrap_or_else(|| format!("{value}B")),
             Self::Millis => quantity::exact_duration_text(value),
             Self::Permille => format!("{} %", quantity::milli_text(value.saturating_mul(100))),

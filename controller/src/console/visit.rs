@@ -193,7 +193,8 @@ impl<'a> Visit<'a> {
     /// Makes the call of a form.
     pub async fn submit(&self, method: &str, id: RequestId, asked: &Asked) -> Result<Bytes, ApiError> {
         let id = HeaderValue::from_str(&id.to_string()).ok();
-        let revision = HeaderValue::from_str(&self.present().revision).ok().filter(|revision| !revision.is_empty());
+        let revision = HeaderValue::from_str(&self.present().revision).ok();
+        let revision = revision.filter(|it| !it.is_empty() && crate::service::takes_revision(method));
         let headers = [self.token.as_ref(), id.as_ref(), None, revision.as_ref()];
         let mut replies = self.api.send_request(method, headers, asked).await?;
         replies.message().await?.ok_or_else(|| ApiError::internal("a call had no answer"))

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    Entry, ImageId, Noun, Owned, Rejection, Stage, State, Timestamp, Vm, VmId, Volume, VolumeId, Wanted,
+    DataDisk, DeviceChange, Entry, ImageId, Noun, Owned, Rejection, Stage, State, Timestamp, Vm, VmId, Volume,
+    VolumeId, Wanted,
     amount::size_text,
     moment::moment_text,
     safety::{Disk, DiskCopy},
@@ -154,6 +155,9 @@ impl Difference<'_> {
                 let waits = self.waiting.contains(&id);
                 let found = self.add(Outcome::Deleted, Noun::Vm.word(), &id, &old.name);
                 (found.loses_data, found.note) = if waits { (false, WAITS.into()) } else { (loses_data, left) };
+                let vm = found.clone();
+                let of_disk = |name| Consequence { kind: "disk", name: format!("{}/{name}", old.name), ..vm.clone() };
+                self.found.extend(old.disks.iter().map(|disk| of_disk(&disk.name)));
             }
             Some(new) if new.loss != old.loss || new.base() != old.base() => {
                 let is_set_aside = kept.iter().any(|it| !old.set_aside.contains(it));
@@ -167,7 +171,12 @@ impl Difference<'_> {
                 (found.loses_data, found.note) = (loses_data, left);
             }
             Some(new) => {
-                for disk in old.disks.iter().filter(|it| new.disks.iter().all(|kept| kept.name != it.name)) {
+                // A guest that runs must first let go of its disk.
+                let has = |vm: &Vm, (number, disk): &(u64, DataDisk)| {
+                    vm.disks.iter().any(|it| it.name == disk.name)
+                        && !vm.devices.pending.contains(&DeviceChange::RemoveDisk(*number))
+                };
+                for (_, disk) in old.disks.list.iter().filter(|it| has(old, it) && !has(new, it)) {
                     let found = self.add(Outcome::Deleted, "disk", &id, &format!("{}/{}", old.name, disk.name));
                     (found.loses_data, found.note) = (loses_data, left.clone());
                 }

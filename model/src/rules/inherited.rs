@@ -122,22 +122,18 @@ impl State {
             ("floating-ip", has_address),
             ("load-balancers", self.balancers_of(*id).next().is_some() || (is_target && self.knows(crate::level::V5))),
             ("keep-root", *keeps_root),
-            ("mac", nics.iter().any(|nic| nic.is_mac_chosen)),
-            ("ip6", nics.iter().any(|nic| nic.ip6.is_some())),
             (ENFORCED, !enforced.is_none()),
         ];
         let had = had.into_iter().chain(self.addressing_of(vm).into_iter().filter(|_| self.knows(crate::level::V5)));
-        Inherited { spec, left_out: had.filter(|(_, has)| *has).map(|(word, _)| word.into()).collect() }
+        let had = had.filter(|(_, has)| *has).map(|(word, _)| word.into());
+        Inherited { spec, left_out: had.chain(nics.iter().flat_map(chosen_of)).collect() }
     }
 
-    /// Says which parts a VM plays in its networks. The pattern has no `..` either.
+    /// Says which parts a VM plays in its networks.
     fn addressing_of(&self, vm: &Vm) -> [(&'static str, bool); 4] {
         let mut has = [("forwarding", false), ("routes", false), ("virtual-ips", false), ("pinned", vm.pinned)];
         for network in vm.nics.iter().filter_map(|nic| self.networks.get(&nic.network)) {
-            let Addressing { forwards, routes, virtual_ips } = &network.addressing;
-            has[0].1 |= forwards.contains_key(&vm.id);
-            has[1].1 |= routes.values().any(|via| *via == NextHop::Vm(vm.id));
-            has[2].1 |= virtual_ips.iter().any(|it| it.holders.contains(&Holder::Vm(vm.id)));
+            has.iter_mut().zip(network.addressing.parts_of(vm.id)).for_each(|(all, here)| all.1 |= here.1);
         }
         has
     }
@@ -288,4 +284,23 @@ pub(crate) fn lacking<'a>(offer: Option<&Offer>, hardware: &'a Hardware) -> Opti
     let cpu = hardware.named_cpu().filter(|name| !offer.is_some_and(|offer| offer.has_cpu(name)));
     let kind = hardware.named_type().filter(|name| !offer.is_some_and(|offer| offer.has_type(name)));
     cpu.map(|name| ("cpu_model", name)).or(kind.map(|name| ("machine_type", name)))
+}
+
+impl Addressing {
+    /// Says which parts a VM plays in this network. The pattern has no `..`, so that no new part is forgotten.
+    pub(crate) fn parts_of(&self, vm: crate::VmId) -> [(&'static str, bool); 3] {
+        let Self { forwards, routes, virtual_ips } = self;
+        [
+            ("forwarding", forwards.contains_key(&vm)),
+            ("routes", routes.values().any(|via| *via == NextHop::Vm(vm))),
+            ("virtual-ips", virtual_ips.iter().any(|it| it.holders.contains(&Holder::Vm(vm)))),
+        ]
+    }
+}
+
+/// Names what somebody has chosen for a NIC, as `--network` takes it. A restored guest may have these in its own settings.
+fn chosen_of(nic: &crate::Nic) -> impl Iterator<Item = String> {
+    let mac = nic.is_mac_chosen.then(|| format!("mac={}", nic.mac));
+    let ip = (nic.probe == crate::Probe::Refuse).then(|| format!("ip={}", nic.ip));
+    [mac, ip, nic.ip6.map(|ip6| format!("ip6={ip6}"))].into_iter().flatten()
 }

@@ -159,6 +159,31 @@ fn a_shared_network_has_one_pool_and_tells_no_names() {
     assert_eq!((network.nics.len(), network.names.len()), (2, 0));
     assert!(cloud.apply(share(&[], &[GUEST])).unwrap_err().to_string().contains("of guest is in it"));
     assert!(cloud.members_vm_with(GUEST, LAN.into()).is_err());
+    cloud.done(Command::Network(NetworkCommand::Share {
+        network: OFFICE,
+        add: vec![],
+        remove: vec![],
+        all: Some(true),
+    }));
+    assert!(cloud.apply(share(&[], &[GUEST])).unwrap_err().to_string().contains("shared with all tenants"));
+}
+
+#[test]
+fn a_router_stays_in_its_network() {
+    let mut cloud = Cloud::with_office();
+    let add = vec!["172.16.0.0/16".parse().unwrap()];
+    let change = model::AddressingChange::ChangeForwarding { vm: VM, add, remove: Vec::new() };
+    cloud.done(Command::Network(NetworkCommand::ChangeAddressing { network: LAN, change }));
+    let to_office = Command::Vm(VmCommand::SetNic { vm: VM, network: LAN, to: OFFICE.into() });
+    assert!(cloud.apply(to_office).unwrap_err().to_string().contains("it has forwarding"));
+}
+
+#[test]
+fn a_copy_names_the_chosen_addresses_that_it_lacks() {
+    let mut cloud = Cloud::with_office();
+    let vm = cloud.vm_with(NewNic { mac: Some(OF_VMWARE), ..with_ip(14) }).unwrap();
+    let left_out = cloud.state.base_of_clone(cloud.state.vms().get(&vm).unwrap()).left_out;
+    assert_eq!(left_out, [format!("mac={OF_VMWARE}"), format!("ip={}", ip(14))]);
 }
 
 #[test]

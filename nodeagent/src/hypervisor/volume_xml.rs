@@ -42,8 +42,6 @@ pub struct Disk {
     pub volume: Option<VolumeId>,
     pub is_shared: bool,
     pub is_read_only: bool,
-    /// It is an overlay on another file.
-    pub has_backing: bool,
     /// True for a drive whose disc the owner chooses. A seed on a CD does not count.
     pub is_cdrom: bool,
     /// The file with its data; `None` in a shared pool, and for an empty drive.
@@ -276,7 +274,6 @@ pub fn disks(xml: &str) -> Vec<Disk> {
                 disk.is_cdrom = CDROMS.contains(&disk.target.as_str());
             }
             "alias" => disk.alias = value(&element, "name"),
-            "backingStore" => disk.has_backing = has_children,
             "readonly" => disk.is_read_only = true,
             _ => {}
         }

@@ -12,6 +12,7 @@ mod kvm;
 mod neighbours;
 mod nfs;
 mod stock;
+mod vlans;
 
 pub(super) use stock::Shared;
 use stock::{Guests, on_stock_hosts};
@@ -58,6 +59,12 @@ pub fn kvm_lines() -> Vec<Line> {
             "the guest's word is on it; a second machine waits for it; a used or other device is refused",
             kvm::passthrough
         ),
+        stock!(
+            Kvm,
+            "Linux is imported onto a tagged VLAN, and goes to another",
+            "a neighbour reaches it under its MAC, by IPv4 and IPv6; then within 5 s of asking for its address",
+            vlans::imported
+        ),
     ]
 }
 
@@ -80,6 +87,12 @@ pub fn nfs_lines() -> Vec<Line> {
             "a host with a guest on NFS is frozen",
             "the guest goes on elsewhere; the old one is refused",
             nfs::takeover
+        ),
+        stock!(
+            EmulatedOnNewHosts,
+            "a host is lost, until its VM runs elsewhere: on NFS ÷ in Ceph",
+            "median at most 1.3",
+            nfs::failover
         ),
         stock!(
             EmulatedOnNewHosts,

@@ -16,7 +16,7 @@ use testkit::{
     storage_cloud::{POOL, StorageCloud, obstacle},
 };
 
-use super::{Line, Seen};
+use super::{Line, Seen, median};
 
 pub mod bill;
 mod data_disks;
@@ -251,9 +251,4 @@ fn keep_logs() -> Option<String> {
 
 fn unix_millis() -> u64 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as u64
-}
-
-fn median(mut times: Vec<Duration>) -> Duration {
-    times.sort();
-    (times[(times.len() - 1) / 2] + times[times.len() / 2]) / 2
 }

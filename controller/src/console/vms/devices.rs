@@ -185,7 +185,7 @@ fn change_nic(visit: &Visit, vm: &proto::Vm, it: &str, nic: &proto::Nic, network
     let is_offered = |name: &String| *name == nic.network || vm.nics.iter().all(|other| other.network != *name);
     let fields = html! {
         (form.choice("new_network", "Network", &nic.network, networks.iter().filter(|(name, _)| is_offered(name)).cloned()))
-        (form.text("ip", "New address", "", "Empty: as it is, or the lowest free one of another network."))
+        (form.text("ip", "New address", "", &format!("Empty: {}, or the lowest free one of another network.", if nic.ip.is_empty() { "as it is" } else { &nic.ip })))
         (form.text("ip6", "New IPv6 address", "", ""))
         (form.text("mac", "MAC address", &nic.mac, "It changes only while the VM is stopped."))
     };

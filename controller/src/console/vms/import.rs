@@ -54,7 +54,10 @@ async fn findings(visit: &Visit<'_>, source: &str) -> Markup {
     let asked =
         proto::CreateVmRequest { tenant: visit.tenant().unwrap_or_default().into(), import, ..Default::default() };
     let proto::ImportChecks { vms, next } = match visit.read(calls::ExplainImport, asked).await {
-        Ok(found) => found,
+        Ok(mut found) => {
+            found.note_clashes();
+            found
+        }
         Err(error) => return html! { p.notice.bad { (sentence(&error.message)) } },
     };
     html! { @if vms.is_empty() && next.is_empty() { p.notice { "No descriptor of a VM is here." } } @for vm in &vms {

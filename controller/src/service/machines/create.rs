@@ -232,7 +232,11 @@ impl Service {
 
 /// Returns whether the machine has its own value for a setting that it has not inherited.
 fn has_anyway(vm: &Vm, left_out: &str) -> bool {
-    match left_out.split(' ').next() {
+    let value = left_out.split_once('=').unwrap_or_default().1;
+    match left_out.split([' ', '=']).next() {
+        Some("mac") => vm.nics.iter().any(|nic| nic.mac.to_string() == value),
+        Some("ip") => vm.nics.iter().any(|nic| nic.ip.to_string() == value),
+        Some("ip6") => vm.nics.iter().filter_map(|nic| nic.ip6).any(|ip6| ip6.to_string() == value),
         Some("user-data") => !vm.user_bytes().is_empty(),
         Some("protected") => vm.protected,
         Some("floating-ip") => vm.launched.is_public,

@@ -101,6 +101,7 @@ fn disk(state: &State, vm: &Vm, disk: &VmDisk) -> proto::VmDisk {
         volume: row.map(|row| row.name.clone()).unwrap_or_default(),
         change: disk.change.map(|it| it.to_string()).unwrap_or_default(),
         safe_at_millis: state.disk_safe_at(vm, disk).unwrap_or_default().0,
+        imported_from: row.and_then(|row| row.overlay.as_ref()).map(|it| it.file.path.clone()).unwrap_or_default(),
     }
 }
 

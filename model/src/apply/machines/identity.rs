@@ -90,13 +90,17 @@ impl State {
 
     /// Checks an address that somebody has asked for. An operator may leave the pool of a provider network.
     pub(super) fn check_chosen(&self, network: &Network, ip: Ipv4Addr, is_operator: bool) -> Result<(), Rejection> {
+        if network.outside.has_external_dhcp() && self.knows(level::V5) {
+            let allowed = format!("left out: the DHCP server of network '{}' gives the addresses", network.name);
+            return Err(check::invalid("ip", ip, allowed));
+        }
         let is_outside = |it: &&HostBridge| !it.external_dhcp && !(it.pool.0..=it.pool.1).contains(&ip);
         if network.outside.bridge().filter(is_outside).is_none() || !is_operator || !self.knows(level::V5) {
             return self.check_free(network, ip);
         }
         let range = network.range;
         if !range.contains(ip) || ip == range.first || ip == range.broadcast() {
-            return Err(check::invalid("ip", ip, format!("an address of {range}")));
+            return Err(check::invalid("ip", ip, format!("a host's address in {range}")));
         }
         let of_network = |other: &Network| {
             let bridge = other.outside.bridge()?;
@@ -193,6 +197,11 @@ impl State {
         self.must_be_apart(to, others())?;
         self.check_groups_in(vm.tenant, &vm.groups, &others().chain([to.id]).collect::<Vec<_>>())?;
         self.must_serve_nothing(vm, old.network)?;
+        let parts = self.networks.get(&old.network).map(|it| it.addressing.parts_of(vm.id));
+        if let Some((part, _)) = parts.into_iter().flatten().find(|(_, has)| *has) {
+            let why = format!("it has {} in its network; remove that first", part.replace("-ips", " IPs"));
+            return Err(check::in_use(Noun::Vm, &vm.name, why));
+        }
         if let Some(row) = self.floating_ip_of(vm.id).filter(|_| vm.nics[0].mac == old.mac) {
             return Err(check::in_use(
                 Noun::Vm,

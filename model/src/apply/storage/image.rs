@@ -263,6 +263,10 @@ impl State {
         sharing.tenants.extend(add);
         sharing.tenants.retain(|tenant| *tenant != owner && !remove.contains(tenant) && self.tenants.contains(tenant));
         sharing.all = all.unwrap_or(sharing.all);
+        if sharing.all && !remove.is_empty() && self.knows(crate::level::V5) {
+            let why = "it is shared with all tenants, so none can be left out; end that first";
+            return Err(Rejection::Stale(why.into()));
+        }
         check::between("tenants", sharing.tenants.len() as u64, 0, Sharing::MAX)
     }
 

@@ -82,6 +82,7 @@ fn of_import(state: &State, vm: &Vm) -> Health {
             ("which are being copied".into(), "Leave its original off until that has ended.".into())
         }
         _ if overlay.copies_to.is_none() => ("whose copy was cancelled".into(), format!("{by_hand}.")),
+        (_, Status::Stopped) if vm.placement.is_none() => ("which are copied when it runs".into(), "Start it.".into()),
         (_, Status::Stopped) => ("which are copied when it runs".into(), format!("Start it, or {by_hand} now.")),
         (Some(failure), _) => {
             (format!("whose copy has failed: {}", failure.reason), "Remove the cause. It is tried again.".into())
@@ -167,13 +168,16 @@ fn of_status(state: &State, vm: &Vm) -> Health {
             "'vm recover' makes it anew, from a backup or with --from-image.",
         ),
         Status::Failed => down(vm, "vm-failed", "has failed", reason, "Remove the cause, then start it again."),
+        Status::Interrupted if vm.reason.code() == Some(ReasonCode::StartOrder) => {
+            Health::new(Grade::Changing, reason).remedy("Wait, or start it now.")
+        }
         Status::Interrupted => {
             let remedy = match vm.reason.code() {
                 Some(ReasonCode::StoragePoolDown) => "It goes on when an operator has brought the storage pool back.",
                 Some(ReasonCode::SourceChanged) => {
-                    "Its original may run again. Keep one of the two: delete this VM, and import it anew or stay with the original."
+                    "Its original may run again. Delete this VM, with all that it has written, and import it anew or stay with the original."
                 }
-                Some(ReasonCode::StartOrder) => "Wait, or start it now.",
+                _ if host(state, vm).is_some_and(|it| it.shut_down) => "It starts again when its host is back.",
                 _ => "It goes on when an operator has made room on its host's disk.",
             };
             down(vm, "vm-interrupted", "stands still", reason, remedy)

@@ -135,8 +135,8 @@ pub fn migrate(h: &Libvirt, vm: VmId, to: &Destination, route: &Route, job: &Job
     let files: Vec<_> = disks.iter().filter(is_copied).map(|it| it.target.clone()).collect();
     let flags = match () {
         () if files.is_empty() => FLAGS,
-        // The target lacks the overlay's image. An incremental copy would succeed, and leave that out.
-        () if disks.iter().any(|disk| is_moved(disk) && disk.has_backing) => FLAGS | sys::VIR_MIGRATE_NON_SHARED_DISK,
+        // An incremental copy would leave an overlay's image out, and libvirt 9 refuses one into Ceph.
+        () if !moved.is_empty() => FLAGS | sys::VIR_MIGRATE_NON_SHARED_DISK,
         () => FLAGS | sys::VIR_MIGRATE_NON_SHARED_INC,
     };
     let parameters = MigrateParameters {

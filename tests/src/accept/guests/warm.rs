@@ -16,7 +16,7 @@ use testkit::{
 };
 
 use super::{booted::judged_with_image, figure};
-use crate::accept::Seen;
+use crate::accept::{Seen, median};
 
 const ROUNDS: usize = 10;
 const SMALL: &str = "--image warm --flavor small --network blue";
@@ -170,9 +170,4 @@ fn with_owner(attempt: impl FnOnce(&Cloud, &Owner) -> Result<Seen>) -> Seen {
 fn cpu_time(namespace: &str) -> Result<Duration> {
     let stats = processes_in(namespace)?.into_iter().flat_map(|pid| inspect(pid)?.stat());
     Ok(from_ticks(stats.map(|it| it.utime + it.stime + (it.cutime + it.cstime).unsigned_abs()).sum()))
-}
-
-fn median(mut all: Vec<Duration>) -> Duration {
-    all.sort_unstable();
-    (all[(all.len() - 1) / 2] + all[all.len() / 2]) / 2
 }

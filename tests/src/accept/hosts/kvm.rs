@@ -180,7 +180,7 @@ fn boot(stock: &Stock, host: usize, options: &str) -> Result<()> {
     is_ready(stock)
 }
 
-fn is_ready(stock: &Stock) -> Result<()> {
+pub(super) fn is_ready(stock: &Stock) -> Result<()> {
     until("Linux has booted", 3 * TIMEOUT, || Ok(stock.log("linux")?.contains("TREFOIL-READY").then_some(())))
 }
 

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use testkit::{cloud::until, nfs::Ganesha};
 
 use super::stock::{SECTOR, Stock, TIMEOUT};
-use crate::accept::Seen;
+use crate::accept::{Seen, median};
 
 pub(super) mod imports;
 
@@ -160,46 +160,70 @@ pub(super) fn away(stock: &Stock) -> Result<Seen> {
     })
 }
 
+/// Freezes a host until `box` runs on the other one, and returns how long that took.
+fn lose(stock: &Stock, host: usize) -> Result<Duration> {
+    let (began, name) = (Instant::now(), format!("rack{host}"));
+    stock.here(&format!("kill -STOP $(cat {host}.pid)"))?;
+    let has_moved =
+        || stock.ask("vm show box").map(|vm| (vm["node"] != name && vm["status"] == "running").then_some(()));
+    let moved = until("it runs elsewhere", 2 * TIMEOUT, has_moved).map(|()| began.elapsed());
+    stock.here(&format!("kill -CONT $(cat {host}.pid)"))?;
+    let took = moved?;
+    stock.node_is(&name, "up")?;
+    until("the old guest is gone", TIMEOUT, || Ok(stock.on(host, "virsh list --name")?.is_empty().then_some(took)))
+}
+
 pub(super) fn takeover(stock: &Stock) -> Result<Seen> {
     with_pool(stock, |_| {
         let mut guest = Guest::create(stock, "--storage-pool nas")?;
         guest.survives("vm show box")?;
-        let began = Instant::now();
-        stock.here("kill -STOP $(cat 1.pid)")?;
-        let has_moved =
-            || stock.ask("vm show box").map(|vm| (vm["node"] == "rack2" && vm["status"] == "running").then_some(()));
-        let moved = until("it runs on rack2", 2 * TIMEOUT, has_moved).map(|()| began.elapsed());
-        stock.here("kill -CONT $(cat 1.pid)")?;
-        let took = moved?;
+        let took = lose(stock, 1)?;
         guest.has_booted()?;
-        stock.node_is("rack1", "up")?;
-        until("the old guest is gone", TIMEOUT, || Ok(stock.on(1, "virsh list --name")?.is_empty().then_some(())))?;
         guest.survives("vm show box")?;
         Ok((true, format!("it ran elsewhere after {took:.0?}, with its last write")))
     })
 }
 
-pub(super) fn moves(stock: &Stock) -> Result<Seen> {
+/// Runs an attempt with the pools `nas` and `fast`. The second is in Ceph, and no host has a daemon of it.
+fn with_both_pools(stock: &Stock, attempt: impl FnOnce() -> Result<(bool, String)>) -> Result<Seen> {
     with_pool(stock, |_| {
         let ceph = stock.ceph()?;
-        stock.ask(&format!(
-            "storage-pool create fast --fsid {} --ceph-pool trefoil --size 99G --no-wait",
-            ceph.fsid()
-        ))?;
-        let all = || {
-            usable(stock, "fast")?;
-            let mut guest = Guest::create(stock, "--storage-pool local --data-disk db=16M")?;
-            for pool in ["nas", "fast", "local", "fast", "nas", "local"] {
-                guest.survives(&format!("vm move-disk box {pool} --wait"))?;
-            }
-            stock.ask("volume create vol 16M --storage-pool local --wait")?;
-            guest.survives("volume attach vol box --wait; volume move vol nas --wait; vm migrate box --wait")?;
-            // The boot sector was in the overlay's image only.
-            stock.each("box", "vm stop box --grace 0 --wait; vm start box --wait")?;
-            guest.has_booted()
-        };
-        let (moved, cleared) = (all(), stock.ask("vm delete box --wait"));
+        let create =
+            format!("storage-pool create fast --fsid {} --ceph-pool trefoil --size 99G --no-wait", ceph.fsid());
+        stock.ask(&create)?;
+        let seen = usable(stock, "fast").and_then(|()| attempt());
+        let cleared = stock.ask("vm delete box --wait");
         until("Ceph's pool is gone", TIMEOUT, || stock.ask("storage-pool delete fast --force").map(Some))?;
-        moved.and(cleared).map(|_| (true, "each way, and a volume alone".into()))
+        seen.and_then(|seen| cleared.map(|_| seen))
+    })
+}
+
+pub(super) fn failover(stock: &Stock) -> Result<Seen> {
+    with_both_pools(stock, || {
+        let losses = |pool| {
+            let mut guest = Guest::create(stock, &format!("--storage-pool {pool}"))?;
+            let times = [1, 2, 1].map(|host| lose(stock, host).and_then(|took| guest.has_booted().map(|()| took)));
+            times.into_iter().collect::<Result<Vec<_>>>()
+        };
+        let on_nfs = losses("nas")?;
+        stock.ask("vm delete box --wait")?;
+        let in_ceph = losses("fast")?;
+        let ratio = median(on_nfs.clone()).div_duration_f64(median(in_ceph.clone()));
+        Ok((ratio <= 1.3, format!("{ratio:.2}: {on_nfs:.1?} beside {in_ceph:.1?}")))
+    })
+}
+
+pub(super) fn moves(stock: &Stock) -> Result<Seen> {
+    with_both_pools(stock, || {
+        let mut guest = Guest::create(stock, "--storage-pool local --data-disk db=16M")?;
+        for pool in ["nas", "fast", "local", "fast", "nas", "local"] {
+            guest.survives(&format!("vm move-disk box {pool} --wait"))?;
+        }
+        stock.ask("volume create vol 16M --storage-pool local --wait")?;
+        guest.survives("volume attach vol box --wait; volume move vol nas --wait; vm migrate box --wait")?;
+        // The boot sector was in the overlay's image only.
+        stock.each("box", "vm stop box --grace 0 --wait; vm start box --wait")?;
+        guest.has_booted()?;
+        Ok((true, "each way, and a volume alone".into()))
     })
 }

@@ -255,7 +255,9 @@ impl MachineArgs {
             made.vms.iter().take(1).for_each(|first| access::tell(first, context));
             return Ok(());
         }
+        let is_import = body.import.is_some();
         let mut vm = change!(context, create_vm, body)?;
+        vm.warnings.iter().filter(|_| is_import).for_each(|warning| eprintln!("warning: {warning}"));
         let login = vm.login.clone();
         if let (Some(login), Format::Table) = (&login, context.format) {
             // Print the password before the wait, because the user may interrupt the wait.

@@ -161,8 +161,10 @@ pub(super) fn line(nic: &Nic) -> String {
 pub(super) fn parse(text: &str) -> Result<NewNic, String> {
     let mut parts = text.split(',');
     let mut nic = NewNic { network: parts.next().unwrap_or_default().into(), ..NewNic::default() };
+    let mut named = std::collections::BTreeSet::new();
     for part in parts {
         match part.split_once('=') {
+            Some((name, _)) if !named.insert(name) => return Err(format!("{name}= is given twice")),
             Some(("ip", ip)) => nic.ip = ip.into(),
             Some(("ip6", ip6)) => nic.ip6 = ip6.into(),
             Some(("mac", mac)) => nic.mac = mac.into(),

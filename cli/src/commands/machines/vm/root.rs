@@ -73,12 +73,7 @@ pub(super) async fn move_disk(args: MoveArgs, context: &Context) -> Result<(), A
     }
     let is_live = asked.migration.is_some();
     let vm = until(context, &asked, Goal::DiskMoved, &args.wait).await?.unwrap_or(asked);
-    if is_live && vm.storage_pool != to {
-        let (name, pool) = (&vm.name, &vm.storage_pool);
-        let why = if vm.move_failure.is_empty() { "the move was given up" } else { &vm.move_failure };
-        return Err(ErrorCode::Failed.error(format!("the root disk of {name} is still in {pool}: {why}")));
-    }
-    if let Some(why) = failure(&vm, &to) {
+    if let Some(why) = failure(&vm, &to, is_live) {
         return Err(ErrorCode::Failed.error(why));
     }
     if let Some(before) = &before {
@@ -105,13 +100,19 @@ fn tell_consequences(before: &Vm, now: &Vm, context: &Context) {
 }
 
 /// Says why the disk is not in the pool `to`.
-fn failure(vm: &Vm, to: &str) -> Option<String> {
-    let reason = vm.backups.as_ref().map_or("", |backups| &backups.reason);
-    if vm.storage_pool == to && to != "local" && vm.has_own_disks() && !reason.is_empty() {
-        return Some(format!("the data disks of {} are still on its host: {reason}", vm.name));
+fn failure(vm: &Vm, to: &str, is_live: bool) -> Option<String> {
+    let reason = if is_live { &vm.move_failure } else { vm.backups.as_ref().map_or("", |backups| &backups.reason) };
+    let (name, why) = (&vm.name, if reason.is_empty() { "the move was given up" } else { reason });
+    match () {
+        () if vm.storage_pool != to => Some(format!("the root disk of {name} is still in {}: {why}", vm.storage_pool)),
+        () if vm.disks.iter().any(|disk| !disk.imported_from.is_empty()) => {
+            Some(format!("{name} still depends on its old files: {why}"))
+        }
+        () if to != "local" && vm.has_own_disks() && !reason.is_empty() => {
+            Some(format!("the data disks of {name} are still on its host: {why}"))
+        }
+        () => None,
     }
-    let reason = if reason.is_empty() { "the move was given up" } else { reason };
-    (vm.storage_pool != to).then(|| format!("the root disk of {} is still in {}: {reason}", vm.name, vm.storage_pool))
 }
 
 /// Says that a root volume which the machine no longer has is still there, and still billed.
@@ -129,7 +130,7 @@ pub(in crate::commands) fn tell_left_behind(before: Option<&Vm>, now: &Vm, conte
 
 #[cfg(test)]
 mod tests {
-    use api::proto::VmBackups;
+    use api::proto::{VmBackups, VmDisk};
 
     use super::*;
 
@@ -137,7 +138,14 @@ mod tests {
     fn a_disk_that_stays_in_its_pool_was_not_moved() {
         let backups = Some(VmBackups { reason: "no space".into(), ..VmBackups::default() });
         let vm = Vm { name: "web".into(), storage_pool: "local".into(), backups, ..Vm::default() };
-        assert_eq!(failure(&vm, "fast").unwrap(), "the root disk of web is still in local: no space");
-        assert_eq!(failure(&vm, "local"), None);
+        assert_eq!(failure(&vm, "fast", false).unwrap(), "the root disk of web is still in local: no space");
+        assert_eq!(failure(&vm, "local", false), None);
+        let disks = vec![VmDisk { imported_from: "web-flat.vmdk".into(), ..VmDisk::default() }];
+        let imported = Vm { storage_pool: "nas".into(), disks, ..vm };
+        assert_eq!(failure(&imported, "nas", false).unwrap(), "web still depends on its old files: no space");
+        assert_eq!(
+            failure(&imported, "nas", true).unwrap(),
+            "web still depends on its old files: the move was given up"
+        );
     }
 }

@@ -243,6 +243,9 @@ fn nics(
         }
         for theirs in &vm.cards {
             let mapped = map.iter().find(|(name, _)| name.trim().eq_ignore_ascii_case(theirs));
+            if mapped.is_none() && !map.is_empty() {
+                check.left_out.push(format!("no mapping names {theirs:?}, so its NIC goes by that name"));
+            }
             let network = mapped.map(|(_, ours)| ours.trim().into()).or_else(|| plain_name(theirs, "", MAX_NAME_BYTES));
             let network = network.unwrap_or_else(|| "imported".into());
             let why =
@@ -264,5 +267,6 @@ fn nics(
         format!("a NIC in {}, with {mac}", if nic.network.is_empty() { "the default network" } else { &nic.network })
     };
     check.comes_along.extend(request.nics.iter().map(described));
+    check.macs = request.nics.iter().map(|nic| nic.mac.clone()).filter(|mac| !mac.is_empty()).collect();
     Ok(())
 }

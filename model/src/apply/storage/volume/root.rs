@@ -50,6 +50,15 @@ impl State {
         let bytes = (size.disk_bytes - disk_bytes).next_multiple_of(MIB);
         let root = NewRoot { pool, bytes, ends_with_vm: !storage.keep_root };
         self.has_room_for_roots(m, tenant, root, &extras.disks.iter().cloned().collect(), count)?;
+        if let Some(import) = &storage.import {
+            // Until the copy has ended, it counts beside the disks.
+            let all = bytes.saturating_add(disk_bytes);
+            self.within_disk_quota(m, tenant, all.saturating_mul(2))?;
+            if import.target.is_shared() {
+                let needed = if import.target == pool { all.saturating_mul(2) } else { all };
+                self.has_room_in_pool(import.target, needed, true)?;
+            }
+        }
         Ok((Some(root), Capacity { disk_bytes, ..size }))
     }
 

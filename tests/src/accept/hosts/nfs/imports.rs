@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 use testkit::{cloud::until, nfs::Ganesha};
 
-use super::{Guest, SECTOR, Seen, Stock, TIMEOUT, with_pool};
+use super::{Guest, SECTOR, Seen, Stock, TIMEOUT, lose, with_pool};
 
 /// `TIMES` chooses another number. The last kill is the loss of a host.
 const KILLS: usize = 20;
@@ -171,7 +171,7 @@ pub fn kills(stock: &Stock) -> Result<Seen> {
             let (end, qemu) =
                 (|unit| format!("systemctl kill --kill-whom=main -s KILL {unit}"), "pkill -9 qemu-system");
             let reboots = match kill % 5 {
-                _ if kill + 1 == kills => lose(stock, source).map(|()| true),
+                _ if kill + 1 == kills => lose(stock, source).map(|_| true),
                 0 => stock.on(source, &end("trefoil-agent")).map(|_| false),
                 1 => stock.on(3 - source, &end("trefoil-agent")).map(|_| false),
                 2 => stock.on(source, &end("libvirtd")).map(|_| false),
@@ -192,13 +192,4 @@ pub fn kills(stock: &Stock) -> Result<Seen> {
         guest.has_booted()?;
         Ok((true, format!("{kills} kills: no write was lost, and the old files are as they were")))
     })
-}
-
-/// Freezes a host until its VM runs on the other one.
-fn lose(stock: &Stock, host: usize) -> Result<()> {
-    stock.here(&format!("kill -STOP $(cat {host}.pid)"))?;
-    let moved =
-        vm_until(stock, "it runs elsewhere", |vm| vm["node"] != format!("rack{host}") && vm["status"] == "running");
-    stock.here(&format!("kill -CONT $(cat {host}.pid)"))?;
-    moved.and_then(|_| stock.node_is(&format!("rack{host}"), "up"))
 }

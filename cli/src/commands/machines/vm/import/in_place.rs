@@ -40,8 +40,7 @@ pub fn source(args: &ImportArgs) -> Result<Option<ImportSource>, ApiError> {
     let names_pool = source.split_once(':').is_some_and(|(pool, path)| !pool.contains('/') && !path.starts_with("//"));
     if !names_pool || args.file.exists() {
         if descriptor::is_named_like_one(&source) && !source.to_ascii_lowercase().ends_with(".xml") {
-            let how =
-                format!("name the storage pool that has its disks: 'trefoil vm import POOL: --descriptor {source}'");
+            let how = format!("name the place of its disks: 'trefoil vm import POOL:FOLDER --descriptor {source}'");
             return Err(ApiError::invalid(format!("{source} describes a VM of another hypervisor; {how}")));
         }
         if *check || *source_is_off || descriptor.is_some() || !map_network.is_empty() {
@@ -84,7 +83,8 @@ pub async fn run(body: CreateVmRequest, args: &ImportArgs, context: &Context) ->
         let page = read!(context, explain_import, CreateVmRequest { import: import.clone(), ..body.clone() })?;
         Ok((page.vms, page.next))
     });
-    let found = ImportChecks { vms: vms.await?, next: String::new() };
+    let mut found = ImportChecks { vms: vms.await?, next: String::new() };
+    found.note_clashes();
     if found.vms.is_empty() {
         let folder = args.file.display();
         return Err(ApiError::not_found(format!(

@@ -6,12 +6,12 @@ use api::{
     descriptor::{self, Descriptor, Disk, DiskFormat, MAX_DISKS, Origin, vmdk},
     error::{ApiError, ErrorCode},
     proto::{ForeignFile, ImportCheck, ReadForeignFileRequest, node_data_client::NodeDataClient},
-    qcow2,
+    qcow2, size_text,
 };
 use model::{FileStamp, ImageFormat, SourceFile, StoragePoolId, path_in_export};
 use tonic::transport::Channel;
 
-use super::SOURCE;
+use super::{MIB, SOURCE};
 
 /// Limits the wait for one file, within what a client waits for the whole call.
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -90,7 +90,26 @@ impl Export {
         let mut read = Read { stem, check: ImportCheck { source, ..Default::default() }, ..Read::default() };
         for disk in vm.disks.iter().filter(|_| vm.disks.len() <= MAX_DISKS) {
             match self.disk(&vm, disk, folder).await? {
-                Ok(found) => read.disks.push(found),
+                // Another storage may have a file of the same name.
+                Ok((file, bytes)) if disk.capacity_bytes.is_some_and(|stated| stated.abs_diff(bytes) > MIB) => {
+                    read.check.obstacles.push(format!(
+                        "its disk {:?} has {} by the descriptor, and {} has {}; if that is its file, run 'qm rescan' there",
+                        disk.href,
+                        size_text(disk.capacity_bytes.unwrap_or_default()),
+                        file.path,
+                        size_text(bytes)
+                    ));
+                }
+                Ok((file, bytes)) => {
+                    let ends = |path: &str| path.rsplit('/').nth(1).map(str::to_owned);
+                    if vm.origin == Origin::Libvirt && ends(&disk.href) != ends(&file.path) {
+                        let (href, path) = (&disk.href, &file.path);
+                        read.check
+                            .left_out
+                            .push(format!("its disk {href:?} is found by its file's name alone, as {path}"));
+                    }
+                    read.disks.push((file, bytes));
+                }
                 Err(why) => read.check.obstacles.push(format!("its disk {:?} {why}", disk.href)),
             }
         }
