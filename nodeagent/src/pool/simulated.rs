@@ -201,6 +201,12 @@ impl Pool for SimulatedPool {
         })
     }
 
+    fn copy(&self, image: &str, to: &Path, job: &Job) -> Result<Exported> {
+        check_job(job)?;
+        let data = self.look(|state| Ok(state.image(image)?.data))?;
+        write_copy(to, &file::bytes(data.bytes, data.number, None), data.bytes)
+    }
+
     fn read_small(&self, image: &str) -> Result<Option<Vec<u8>>> {
         check_name(image)?;
         let read = |image: &Image| {
@@ -298,11 +304,14 @@ impl Snapshots for SimulatedPool {
             let fits = |since: &Since| earlier().any(|(name, then)| name == since.snapshot && then.bytes == data.bytes);
             Ok((data, since.filter(fits).map(|since| since.parent)))
         })?;
-        let bytes = file::bytes(data.bytes, data.number, parent);
-        let written = durable::replace(to, &bytes, durable::PRIVATE);
-        written.map_err(|e| PoolError::Failed(format!("cannot write {}: {e}", to.display())))?;
-        Ok(Exported { size_bytes: bytes.len() as u64, virtual_bytes: data.bytes, parent })
+        write_copy(to, &file::bytes(data.bytes, data.number, parent), data.bytes).map(|it| Exported { parent, ..it })
     }
+}
+
+fn write_copy(to: &Path, bytes: &[u8], virtual_bytes: u64) -> Result<Exported> {
+    let written = durable::replace(to, bytes, durable::PRIVATE);
+    written.map_err(|e| PoolError::Failed(format!("cannot write {}: {e}", to.display())))?;
+    Ok(Exported { size_bytes: bytes.len() as u64, virtual_bytes, parent: None })
 }
 
 impl Fencing for SimulatedPool {

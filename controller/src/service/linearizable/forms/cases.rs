@@ -174,11 +174,11 @@ async fn a_setting_is_typed_and_refused_in_its_unit() {
 #[tokio::test]
 async fn an_emptied_field_is_cleared_or_refused() {
     let stage = Stage::new().await;
-    stage.must("SetVmPlacement", json!({ "vm": "web", "anti_affinity_group": "apart" })).await;
+    stage.world.must("SetVmPlacement", &json!({ "vm": "web", "anti_affinity_group": "apart" })).await;
     let rules = async || stage.form("/vms/web/settings", "SetVmPlacement").await;
     stage.saves(&rules().await.with("anti_affinity_group", "")).await;
     assert_eq!(rules().await.value("anti_affinity_group"), "");
-    stage.must("CreateBalancer", json!({ "name": "shop", "network": "lan", "ports": ["80"] })).await;
+    stage.world.must("CreateBalancer", &json!({ "name": "shop", "network": "lan", "ports": ["80"] })).await;
     let answer = stage.form("/load-balancers/lb-1", "SetBalancer").await.with("rise", "").save(&stage).await;
     assert!(refusals(&answer).contains("type a value"), "{}", refusals(&answer));
 }
@@ -186,8 +186,8 @@ async fn an_emptied_field_is_cleared_or_refused() {
 #[tokio::test]
 async fn a_provider_network_is_shared() {
     let stage = Stage::furnished().await;
-    let bridge = json!({ "device": "vmbr9", "pool": "203.0.113.10-203.0.113.20" });
-    stage.must("CreateNetwork", json!({ "name": "wire", "range": "203.0.113.0/24", "bridge": bridge })).await;
+    let bridge = json!({ "device": "vmbr9", "pool": "10.93.0.10-10.93.0.20" });
+    stage.must("CreateNetwork", json!({ "name": "wire", "range": "10.93.0.0/24", "bridge": bridge })).await;
     stage.send(&Call::new("CreateTenant", json!({ "name": "legal" }))).await.unwrap();
     let id = stage.must("GetNetwork", json!({ "name": "wire" })).await["id"].take();
     let form = stage.own_form("/networks", &format!("share-{}", id.as_str().unwrap())).await;
