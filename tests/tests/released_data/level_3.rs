@@ -54,6 +54,8 @@ async fn a_cloud_that_a_dead_controller_holds_at_level_3_recovers_vms_and_remove
     let said = String::from_utf8_lossy(&as_ann.stderr);
     assert!(said.contains("upgrade") && !said.contains("host-"), "a tenant learns no names of servers: {said}");
 
+    // Otherwise the cloud's time jumps when the second controller joins, which may expire the third's token.
+    cloud.ok("quorum accept-clock");
     for name in ["controller-two", "controller-three"] {
         let token = cloud.ok("quorum token --role controller")["token"].as_str().unwrap().to_owned();
         let address = format!("127.0.0.1:{}", free_port().unwrap());
