@@ -111,6 +111,27 @@ impl Difference<'_> {
             if let Some(address) = before.floating_ip_of(vm).filter(|it| !changed.contains(&*it.id.to_string())) {
                 self.of_floating_ip(address.id.0);
             }
+            let Some(row) = before.vms().get(&vm) else { continue };
+            let balancers = before.balancers_of(vm).map(|it| (Noun::Balancer, it.id.to_string(), &it.name));
+            let groups = before.target_groups_of(vm).map(|it| (Noun::TargetGroup, it.id.to_string(), &it.name));
+            for (noun, id, name) in balancers.chain(groups) {
+                self.loses(noun, &id, name, &row.name);
+            }
+            for network in row.nics.iter().filter_map(|nic| before.networks().get(&nic.network)) {
+                for (part, _) in network.addressing.parts_of(vm).into_iter().filter(|(_, has)| *has) {
+                    let lost = format!("the {} of {}", part.replace("-ips", " IPs"), row.name);
+                    self.loses(Noun::Network, &network.id.to_string(), &network.name(), &lost);
+                }
+            }
+        }
+    }
+
+    /// Notes that a resource loses something, in one line for all that it loses.
+    fn loses(&mut self, noun: Noun, id: &str, name: &str, what: &str) {
+        match self.found.iter_mut().find(|it| it.id == id) {
+            Some(it) if it.outcome == Outcome::Affected => it.note = format!("{}, {what}", it.note),
+            Some(_) => {}
+            None => self.add(Outcome::Affected, noun.word(), &id, name).note = format!("it loses {what}"),
         }
     }
 

@@ -391,3 +391,15 @@ fn a_silent_director_is_passed_over_and_then_rebooted_with_growing_pauses() {
     cloud.attach(NODE);
     assert_eq!(cloud.planned_for_directors(&silent), [], "a simulated guest never reports");
 }
+
+#[test]
+fn the_dry_run_of_a_deletion_names_the_load_balancer_that_loses_the_vm() {
+    let (mut cloud, _) = Cloud::with_balancer();
+    cloud.done(join(VM));
+    let actor = Actor::User { name: "root".into(), role: Role::Operator };
+    let command = Command::Vm(VmCommand::Delete { vm: VM, force: false });
+    let entry = Entry { at: cloud.state.now(), request: None, actor, command, basis: Default::default() };
+    let told = model::dry_run::dry_run(cloud.state.clone(), cloud.index, &[entry]).unwrap();
+    let affected: Vec<_> = told.iter().filter(|it| it.outcome == model::dry_run::Outcome::Affected).collect();
+    assert!(matches!(affected[..], [it] if it.name == "shop" && it.note.ends_with(&cloud.vm().name)), "{told:?}");
+}

@@ -82,6 +82,21 @@ fn a_tenants_schedule_backs_a_detached_volume_up_once() {
 }
 
 #[test]
+fn a_vm_that_goes_off_with_its_host_raises_no_alert() {
+    let mut cloud = Cloud::new();
+    let alerts = |cloud: &Cloud| health::of_vm(&cloud.state, cloud.vm()).alerts.len();
+    for phase in [Phase::Running, Phase::Interrupted] {
+        cloud.report(1, cloud.epoch(), phase).unwrap();
+    }
+    assert_eq!(alerts(&cloud), 1);
+    let command = Command::Host(HostCommand::ShutDown { node: NODE, incarnation: 1, powers_off: true });
+    let entry =
+        Entry { at: cloud.state.now(), request: None, actor: Actor::Node(NODE), command, basis: Default::default() };
+    cloud.state.apply(cloud.index + 1, &entry).unwrap();
+    assert_eq!((cloud.vm().status(), alerts(&cloud)), (Status::Interrupted, 0));
+}
+
+#[test]
 fn a_vm_that_loses_nothing_waits_for_a_reboot_only_for_some_minutes() {
     let mut cloud = Cloud::new();
     let command = Command::Host(HostCommand::ShutDown { node: NODE, incarnation: 1, powers_off: false });

@@ -171,13 +171,15 @@ fn of_status(state: &State, vm: &Vm) -> Health {
         Status::Interrupted if vm.reason.code() == Some(ReasonCode::StartOrder) => {
             Health::new(Grade::Changing, reason).remedy("Wait, or start it now.")
         }
+        Status::Interrupted if host(state, vm).is_some_and(|it| it.shut_down) => {
+            Health::new(Grade::Changing, reason).remedy("It starts again when its host is back.")
+        }
         Status::Interrupted => {
             let remedy = match vm.reason.code() {
                 Some(ReasonCode::StoragePoolDown) => "It goes on when an operator has brought the storage pool back.",
                 Some(ReasonCode::SourceChanged) => {
-                    "Its original may run again. Delete this VM, with all that it has written, and import it anew or stay with the original."
+                    "Its original may run again. If the file was only touched, set its time back, and the VM goes on. Otherwise delete this VM, with all that it has written, and import it anew."
                 }
-                _ if host(state, vm).is_some_and(|it| it.shut_down) => "It starts again when its host is back.",
                 _ => "It goes on when an operator has made room on its host's disk.",
             };
             down(vm, "vm-interrupted", "stands still", reason, remedy)
