@@ -38,8 +38,10 @@ pub mod profile;
 pub mod ratios;
 pub mod silent;
 pub mod store;
+pub mod sweep;
 pub mod table;
 pub mod tenant;
+pub mod transfers;
 pub mod watchers;
 
 /// Default numbers of concurrent clients.
@@ -57,7 +59,7 @@ pub const TENANT: &str = "bench";
 pub const TREFOIL: &str = "trefoil";
 pub const ETCD: &str = "etcd";
 pub const ETCD_TLS: &str = "etcd+tls";
-/// etcd without TLS, with all writers at its leader, as Trefoil's are.
+/// etcd without TLS, with all clients at its leader, as Trefoil's are.
 pub const ETCD_LEADER: &str = "etcd@leader";
 
 #[derive(Debug, clap::Args)]
@@ -98,6 +100,12 @@ pub struct Settings {
     /// Number of machines of a cloud at rest that is compared with one of ten times as many; 0 skips this
     #[arg(long, default_value_t = 10_000)]
     pub idle: usize,
+    /// Number of VMs of a cloud in which every call is compared with one of ten times as many; 0 skips this
+    #[arg(long, default_value_t = 1_300, value_parser = tenant::size)]
+    pub sweep: usize,
+    /// MiB of a disk whose copies are compared with qemu-img's, as are those of ten times as many; 0 skips this
+    #[arg(long, default_value_t = 130)]
+    pub disk_mib: u64,
     /// Only print the memory of a bill of this many lines
     #[arg(long, hide = true)]
     pub bill_lines: Option<u64>,
@@ -133,6 +141,8 @@ pub struct Results {
     pub growth: Option<growth::Growth>,
     pub creation: Option<machines::Creation>,
     pub tenant: Vec<tenant::Scaling>,
+    pub sweep: Option<sweep::Sweep>,
+    pub transfers: Vec<transfers::Transfer>,
     pub idle: Option<idle::Idle>,
     pub bill: Option<bill::BillMemory>,
     pub memory: Vec<Memory>,
@@ -248,21 +258,27 @@ async fn measure(settings: &Settings, root: &std::path::Path) -> anyhow::Result<
         0 => None,
         size => kept("a larger tenant", tenant::measure(&root.join("n"), size).await, &mut failed),
     };
+    let sweep = match settings.sweep {
+        0 => None,
+        size => kept("the sweep", sweep::measure(&root.join("w"), size, settings.rounds).await, &mut failed),
+    };
     let rest = Duration::from_secs_f64(REST * settings.seconds);
     let idle = match settings.idle {
         0 => None,
         size => kept("clouds at rest", idle::measure(&root.join("i"), size, rest).await, &mut failed),
     };
     let bill = kept("a long bill", bill::measure(), &mut failed);
-    let creation = match machines::obstacle() {
-        None if settings.machines > 0 => {
-            kept("machines beside libvirt", machines::measure(settings.machines).await, &mut failed)
+    let obstacle = machines::obstacle();
+    skipped.extend(obstacle.iter().map(|why| format!("vm create, and copies of disks: {why}")));
+    let creation = match settings.machines {
+        pairs @ 1.. if obstacle.is_none() => {
+            kept("machines beside libvirt", machines::measure(pairs).await, &mut failed)
         }
-        None => None,
-        Some(why) => {
-            skipped.push(format!("vm create: {why}"));
-            None
-        }
+        _ => None,
+    };
+    let transfers = match settings.disk_mib {
+        mib @ 1.. if obstacle.is_none() => kept("copies of disks", transfers::measure(mib), &mut failed),
+        _ => None,
     };
     let load_average = [before, load_average()];
     let results = Results {
@@ -277,6 +293,8 @@ async fn measure(settings: &Settings, root: &std::path::Path) -> anyhow::Result<
         growth,
         creation,
         tenant: tenant.unwrap_or_default(),
+        sweep,
+        transfers: transfers.unwrap_or_default(),
         idle,
         bill,
         memory,
@@ -320,7 +338,7 @@ async fn measure_load(
     for operation in settings.operations.iter().copied() {
         for clients in settings.clients.iter().copied() {
             systems.truncate(1 + peers.len());
-            if let Some((_, etcd)) = peers.first().filter(|_| operation == Operation::Write) {
+            if let Some((_, etcd)) = peers.first().filter(|_| operation != Operation::Stale) {
                 let leader = elected(async || etcd.leader().await).await?;
                 let stores: Vec<_> =
                     etcd.stores(MEMBERS * CONNECTIONS)?.into_iter().skip(leader).step_by(MEMBERS).collect();

@@ -16,7 +16,7 @@ fn the_benchmark_measures_trefoil_beside_etcd() {
     let json = folder.path().join("bench.json");
     let mut bench = Command::new(env!("CARGO_BIN_EXE_bench"));
     bench.args("--seconds 1 --rounds 1 --clients 4 --operations write --kills 1 --machines 0 --grown 0".split(' '));
-    bench.args(["--tenant", "10", "--idle", "10"]);
+    bench.args("--tenant 10 --idle 10 --sweep 0 --disk-mib 0".split(' '));
     let output = bench.arg("--data").arg(folder.path()).arg("--json").arg(&json).output().expect("it runs");
     let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{said}");

@@ -1,7 +1,7 @@
-//! Counts the packets and system calls that an operation costs the members. Counts show a gain that the spread of rates hides.
+//! Counts the packets, system calls and wake-ups that an operation costs the members. Counts show a gain that the spread of rates hides.
 //!
-//! Packets are TCP segments with data, from `ss`. System calls come from `perf`. What idle members cause in the same time is
-//! subtracted.
+//! Packets are TCP segments with data, from `ss`. System calls come from `perf`. A wake-up follows each time that a thread has
+//! gone to sleep. What idle members cause in the same time is subtracted.
 
 use std::{
     collections::BTreeMap,
@@ -47,6 +47,7 @@ pub struct Counts {
     pub per_second: f64,
     pub packets_between_members: f64,
     pub packets_to_clients: f64,
+    pub wake_ups: f64,
     /// `None` where `perf` may not count them.
     pub system_calls: Option<f64>,
 }
@@ -94,6 +95,7 @@ pub async fn measure(system: &System, time: Duration) -> Result<Vec<Counts>> {
             per_second: cell.throughput(),
             packets_between_members: each(busy.packets[0], idle.packets[0]),
             packets_to_clients: each(busy.packets[1], idle.packets[1]),
+            wake_ups: each(busy.wake_ups, idle.wake_ups),
             system_calls: busy.system_calls.zip(idle.system_calls).map(|(count, at_rest)| each(count, at_rest)),
         });
     }
@@ -106,6 +108,7 @@ type Sockets = BTreeMap<(String, String), (u32, u64)>;
 struct Meter<'a> {
     members: &'a [u32],
     before: Sockets,
+    sleeps: u64,
     began: Instant,
     perf: Option<Child>,
 }
@@ -114,22 +117,39 @@ struct Reading {
     seconds: f64,
     /// To members, and to others.
     packets: [f64; 2],
+    wake_ups: f64,
     system_calls: Option<f64>,
 }
 
 impl<'a> Meter<'a> {
     fn start(members: &'a [u32]) -> Result<Self> {
-        Ok(Self { members, perf: start_perf(members), before: sockets()?, began: Instant::now() })
+        Ok(Self {
+            members,
+            perf: start_perf(members),
+            before: sockets()?,
+            sleeps: sleeps(members)?,
+            began: Instant::now(),
+        })
     }
 
     fn stop(self) -> Result<Reading> {
         let (after, seconds) = (sockets()?, self.began.elapsed().as_secs_f64());
+        let wake_ups = sleeps(self.members)?.saturating_sub(self.sleeps) as f64;
         let system_calls = self.perf.and_then(|perf| {
             let said = String::from_utf8(perf.wait_with_output().ok()?.stderr).ok()?;
             said.lines().find_map(|line| line.split(',').next()?.parse().ok())
         });
-        Ok(Reading { seconds, packets: packets(&self.before, &after, self.members), system_calls })
+        Ok(Reading { seconds, packets: packets(&self.before, &after, self.members), wake_ups, system_calls })
     }
+}
+
+fn sleeps(members: &[u32]) -> Result<u64> {
+    let mut sum = 0;
+    for pid in members {
+        let threads = testkit::cluster::process::inspect(*pid)?.tasks()?;
+        sum += threads.filter_map(|thread| thread.ok()?.status().ok()?.voluntary_ctxt_switches).sum::<u64>();
+    }
+    Ok(sum)
 }
 
 /// Counts until the child's input is closed.

@@ -32,11 +32,14 @@ pub fn of(results: &Results) -> Vec<Ratio> {
     }
     let single = |system, operation| cell(system, operation, 1).map(Cell::throughput);
     for operation in [Operation::Write, Operation::Read] {
-        add(format!("{operation}s, one client ÷ {ETCD}"), single(TREFOIL, operation), single(ETCD, operation));
+        let (ours, theirs) = (single(TREFOIL, operation), single(ETCD_LEADER, operation));
+        add(format!("{operation}s, one client ÷ {ETCD_LEADER}"), ours, theirs);
     }
     let write = Operation::Write;
     add(format!("writes, {WRITERS} clients ÷ {ETCD_LEADER}"), rate(TREFOIL, write), rate(ETCD_LEADER, write));
-    add(format!("writes, one client ÷ {ETCD_LEADER}"), single(TREFOIL, write), single(ETCD_LEADER, write));
+    for it in &results.transfers {
+        add(format!("{} of {} MiB ÷ qemu-img", it.what, it.mib), Some(it.seconds), Some(it.stock_seconds));
+    }
     if let Some(bill) = &results.bill {
         add("a bill's memory at ten times the archived lines".into(), Some(bill.mib[1]), Some(bill.mib[0]));
     }

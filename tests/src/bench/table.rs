@@ -6,6 +6,7 @@ use super::{
     growth::{Lists, Quantiles},
     load::Cell,
     profile::WRITERS,
+    sweep::{MAX_GROWTH, Sweep},
 };
 
 pub fn print(results: &Results) {
@@ -40,6 +41,7 @@ pub fn print(results: &Results) {
     print_failover(results);
     print_growth(results);
     print_costs(results);
+    print_sweep(results);
     print_creation(results);
     for memory in &results.memory {
         println!("resident memory of a member, {}: {:.0} MiB", memory.system, memory.resident_mib);
@@ -64,10 +66,10 @@ fn print_counts(results: &Results) {
         return;
     }
     println!("for each operation, summed over the members:");
-    println!("       clients at                   ops/s  packets: between members  to clients  system calls");
+    println!("       clients at                   ops/s  packets: between members  to clients  wake-ups  system calls");
     for it in &results.counts {
         println!(
-            "{:<6}{:>8} {:<9}{:<9}{:>8.0}{:>26.2}{:>12.2}{:>14}",
+            "{:<6}{:>8} {:<9}{:<9}{:>8.0}{:>26.2}{:>12.2}{:>10.2}{:>14}",
             it.operation,
             it.clients,
             format!("{:?}", it.at).to_lowercase(),
@@ -75,6 +77,7 @@ fn print_counts(results: &Results) {
             it.per_second,
             it.packets_between_members,
             it.packets_to_clients,
+            it.wake_ups,
             it.system_calls.map_or_else(|| "-".to_owned(), |calls| format!("{calls:.1}"))
         );
     }
@@ -98,6 +101,19 @@ fn print_costs(results: &Results) {
         for (lines, mib) in bill.lines.iter().zip(bill.mib) {
             println!("memory of a bill of {lines} archived lines: {mib:.1} MiB");
         }
+    }
+}
+
+fn print_sweep(results: &Results) {
+    let Some(Sweep { machines: [few, many], costs, refused }) = &results.sweep else { return };
+    let over: Vec<_> = costs.iter().filter(|it| it.growth() > MAX_GROWTH).collect();
+    let (all, refused) = (costs.len(), refused.len());
+    println!(
+        "{all} calls at {few} and {many} VMs; {refused} were refused. {} grew more than their replies, in ms:",
+        over.len()
+    );
+    for it in over {
+        println!("  {:>5.1}  {:>8.2}{:>8.2}  {:?} {}", it.growth(), it.millis[0], it.millis[1], it.interface, it.what);
     }
 }
 

@@ -47,8 +47,8 @@ pub struct Scaling {
     pub change_millis: [f64; 2],
 }
 
-struct Tenant {
-    cluster: Cluster,
+pub(super) struct Tenant {
+    pub cluster: Cluster,
     client: Client,
     size: usize,
     _hosts: Fleet,
@@ -120,8 +120,14 @@ macro_rules! pages {
 impl Tenant {
     async fn new(root: &Path, size: usize) -> anyhow::Result<Self> {
         let cluster = populate::start(testkit::cluster::Share::One, root, 1).await?;
-        let (client, hosts) = (cluster.client()?, size.div_ceil(MACHINES_OF_A_HOST));
         populate::prepare(&cluster, root, size + CHANGES)?;
+        Self::fill(cluster, size).await
+    }
+
+    /// Gives the tenant of a prepared cloud `size` of each thing. The agents' hosts are cordoned, and get none.
+    pub async fn fill(cluster: Cluster, size: usize) -> anyhow::Result<Self> {
+        let (client, hosts) = (cluster.client()?, size.div_ceil(MACHINES_OF_A_HOST));
+        cluster.running_agents().iter().try_for_each(|host| populate::command(&cluster, &["node", "cordon", host]))?;
         populate::command(&cluster, &["setting", "set", TENANT_VOLUMES, "1000000"])?;
         populate::command(&cluster, &["setting", "set", TENANT_SECURITY_GROUPS, "10000"])?;
         populate::create_networks(&client, size).await?;
