@@ -1,4 +1,4 @@
-//! Objects in an S3-compatible bucket. `object_store` signs the requests and repeats those that fail (ADR 0084).
+//! Objects in an S3-compatible bucket. `object_store` signs the requests and repeats those that fail (ADR 0070).
 
 use std::{env, ops::Range, path::PathBuf, sync::Arc, time::Duration};
 

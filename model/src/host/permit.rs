@@ -12,7 +12,7 @@
 //! the new lease and the new assignment, the old permit stays in force and expires normally.
 //!
 //! A host that was not lost keeps its VMs from one incarnation to the next. The leader says since when that is so, and a lease of
-//! the new incarnation then extends the old permit. So no lease waits for the transfer of an assignment (ADR 0117).
+//! the new incarnation then extends the old permit. So no lease waits for the transfer of an assignment (ADR 0015).
 //!
 //! Deliberately not here: clocks, and what happens to a guest that may not run.
 

@@ -1,4 +1,4 @@
-//! Why a row is as it is. From feature level 4 the code is state, and the words are each controller's own (ADR 0129).
+//! Why a row is as it is. From feature level 4 the code is state, and the words are each controller's own (ADR 0127).
 
 use std::{cmp::Ordering, fmt, ops::Deref};
 

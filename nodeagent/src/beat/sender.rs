@@ -6,7 +6,7 @@
 //!   guard: the last note is two beats old ── guard's beat ──► controllers ── grant ──► page: the permit is extended
 //! ```
 //!
-//! The guard sends heartbeats for the incarnation (agent session) of the current permit, and extends no other permit (ADR 0037).
+//! The guard sends heartbeats for the incarnation (agent session) of the current permit, and extends no other permit (ADR 0015).
 
 use std::{net::SocketAddr, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Takes the logs of release 0.2.0 to feature level 4, where wording is no state (ADR 0129).
+//! Takes the logs of release 0.2.0 to feature level 4, where wording is no state (ADR 0127).
 
 use std::collections::BTreeSet;
 

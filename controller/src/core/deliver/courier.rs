@@ -1,4 +1,4 @@
-//! Keeps the progress of one receiver's messages for each address, so that a refusal delays only what it concerns (ADR 0136).
+//! Keeps the progress of one receiver's messages for each address, so that a refusal delays only what it concerns (ADR 0123).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Invitations for `trefoil setup --join` (ADR 0083, 0155).
+//! Invitations for `trefoil setup --join` (ADR 0083).
 
 use api::{
     error::{ApiError, ErrorCode},

@@ -1,4 +1,4 @@
-//! The price book. Only the operator's first price may begin in the past, where it replaces the built-in one (ADR 0153).
+//! The price book. Only the operator's first price may begin in the past, where it replaces the built-in one (ADR 0009).
 
 use crate::{
     Reply, State, Timestamp,

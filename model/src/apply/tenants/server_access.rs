@@ -1,4 +1,4 @@
-//! The rights of servers: an invitation only joins, and a server's own token ends with the server (ADR 0155).
+//! The rights of servers: an invitation only joins, and a server's own token ends with the server (ADR 0083).
 
 use crate::{Command, Rejection, Role, Scope, State, User, apply::EntryContext, level};
 

@@ -67,7 +67,7 @@ pub enum Shutdown {
 }
 
 impl Node {
-    /// Returns the oldest incarnation that still gets leases. No VM was taken from the host unasked since it began (ADR 0117).
+    /// Returns the oldest incarnation that still gets leases. No VM was taken from the host unasked since it began (ADR 0015).
     pub fn first_leased(&self) -> u64 {
         if self.unbroken_since == 0 { self.incarnation } else { self.unbroken_since }
     }

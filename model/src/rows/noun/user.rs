@@ -243,7 +243,7 @@ crate::words! {
         Metrics = "metrics",
         /// Signs in to the web console once, with all rights.
         Link = "link",
-        /// An invitation: it adds servers, and does nothing else (ADR 0155). Needs feature level 5.
+        /// An invitation: it adds servers, and does nothing else (ADR 0083). Needs feature level 5.
         Join = "join",
     }
 }

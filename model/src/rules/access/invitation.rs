@@ -1,4 +1,4 @@
-//! What an invitation may do: the steps of `trefoil setup --join`, and no others (ADR 0155).
+//! What an invitation may do: the steps of `trefoil setup --join`, and no others (ADR 0083).
 
 use crate::{
     BalancerCommand, CloudCommand, Command, Image, ImageCommand, ImageId, NodeCommand, Operation, ParameterCommand,
