@@ -277,7 +277,7 @@ fn errors_say_where_the_token_and_the_address_came_from() {
 
 #[test]
 fn the_index_has_every_decision() {
-    let mut page = String::from("| decision | status | changed or extended by |\n| --- | --- | --- |\n");
+    let mut page = String::from("| decision | status | extended by |\n| --- | --- | --- |\n");
     let head = |path: &PathBuf| {
         let text = fs::read_to_string(path).unwrap();
         (

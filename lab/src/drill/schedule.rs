@@ -1,7 +1,7 @@
 //! `trefoil drill schedule`: writes, lists and removes a systemd service and timer that run a drill on a schedule. The drill runs
 //! on this machine, with a revocable token.
 //!
-//! The cloud never runs drills by itself; ADR 0025 says why.
+//! The cloud runs none of these drills by itself; ADR 0025 says why.
 
 use std::{
     fs, io,
