@@ -51,6 +51,11 @@ pub fn lines() -> Vec<Line> {
             || installed("stall").boxed_local(),
         ),
         line(
+            "20 power cuts, until a VM runs elsewhere: of a server with an OSD and a monitor ÷ of one without",
+            "median at most 1.3, worst at most 1.8",
+            || installed("failovers").boxed_local(),
+        ),
+        line(
             "a host is powered off cleanly",
             "its guest in Ceph runs elsewhere within 30 s, and a mail is sent",
             || installed("poweroff").boxed_local(),

@@ -93,7 +93,7 @@ fn round(cloud: &Cloud, mib: u64) -> Result<Vec<(&'static str, [f64; 2])>> {
     for line in ["vm delete twin --wait", "vm delete web --wait"] {
         typed(line)?;
     }
-    for backup in testkit::cloud::rows(typed("backup list")?, "images")? {
+    for backup in typed("backup list")?.as_array().into_iter().flatten() {
         typed(&format!("backup delete {}", backup["id"].as_str().context("no id")?))?;
     }
     typed("image retire disk")?;

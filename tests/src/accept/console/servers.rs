@@ -133,7 +133,7 @@ impl Desk {
 
     fn fetches_a_file_of_a_backup(&self) {
         self.run("inside writer 'echo saved >/letter'; t backup create writer --wait");
-        let backup = self.run(r#"field 'it["backups"][-1]["id"]' backup list writer"#);
+        let backup = self.run(r#"field 'it[-1]["id"]' backup list"#);
         self.go(&format!("/backups/{backup}/files?tenant=acme"));
         let link = self.browser.property("link", "letter", "href");
         assert_eq!(self.browser.run(&format!("return fetch('{link}').then((it) => it.text())")), "saved\n");

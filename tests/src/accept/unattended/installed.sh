@@ -1,9 +1,11 @@
 #!/bin/bash
 # One story on three machines that are installed by the manual, each with a controller, real guests, and a part of Ceph.
-#   installed.sh update|refusals|drills|stall|load|poweroff|blackout|room|shell
+#   installed.sh update|refusals|drills|stall|failovers|load|poweroff|blackout|room|shell
 # The last line says what was seen. Status 3: skipped.
 # shellcheck source=tests/src/accept/machines.sh
 . "$(dirname "$0")/../machines.sh"
+# shellcheck source=tests/src/accept/unattended/failovers.sh
+. "$here/unattended/failovers.sh"
 
 install_all() {
   install_packages
@@ -256,6 +258,7 @@ case $1 in
   refusals) refusals ;;
   drills) drills ;;
   stall) stall ;;
+  failovers) failovers ;;
   load) load ;;
   poweroff) poweroff ;;
   blackout) blackout ;;

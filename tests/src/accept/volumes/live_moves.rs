@@ -112,8 +112,9 @@ pub(super) fn interrupted(site: &mut Site) -> Measured {
 
 impl<'a> Mover<'a> {
     fn create(storage: &'a StorageCloud) -> Result<Self> {
-        let counter =
-            Counter::create(storage, NAME, "--image guest --flavor it --storage-pool local --data-disk db=16M")?;
+        // The disk is small, because an older QEMU counts its empty parts against the rate.
+        let options = "--image guest --flavor it --disk 128M --storage-pool local --data-disk db=16M";
+        let counter = Counter::create(storage, NAME, options)?;
         let mut mover = Self { storage, counter, digest: String::new() };
         mover.run("dd if=/dev/urandom of=$db bs=1M count=16 conv=fsync")?;
         mover.digest = mover.run(DIGEST)?;
