@@ -67,7 +67,7 @@ pub fn on_servers() -> Seen {
         setns(File::open(format!("/run/netns/{switch}")).expect("a switch"), CloneFlags::CLONE_NEWNET).expect("root");
         unshare(CloneFlags::CLONE_NEWNS).expect("root");
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>).expect("root");
-        mount(Some(&*format!("{dir}/hosts")), "/etc/hosts", None::<&str>, MsFlags::MS_BIND, None::<&str>)
+        mount(Some(&*format!("{dir}/resolv.conf")), "/etc/resolv.conf", None::<&str>, MsFlags::MS_BIND, None::<&str>)
             .expect("root");
         let Some(browser) = Browser::start() else { return Seen::Skipped(NO_BROWSER.into()) };
         let desk = Desk { browser, servers: RefCell::new(servers) };
@@ -180,7 +180,7 @@ impl Desk {
         let (first, start) = (members(), || {
             self.go("/scaling-groups/app?tenant=acme");
             self.submits("Replace all VMs", "Start the refresh");
-            self.browser.keys("textbox", "to confirm", &format!("app{ENTER}"));
+            self.browser.keys("textbox", "Type app to confirm", &format!("app{ENTER}"));
         });
         start();
         self.run(r#"await says out field '*(t["state"] for t in it["targets"])' target-group show app"#);

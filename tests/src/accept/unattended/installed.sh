@@ -231,7 +231,10 @@ load() {
 # Gives the console one name with the address of each controller, as web-console.md does.
 name_console() {
   local i unit=/etc/systemd/system/trefoil-controller.service.d
-  printf '127.0.0.1 localhost\n192.0.2.1 cloud.test\n192.0.2.2 cloud.test\n192.0.2.3 cloud.test\n' >"$dir/hosts"
+  # Of the addresses in /etc/hosts, Chromium takes only the first.
+  echo 'nameserver 192.0.2.254' >"$dir/resolv.conf"
+  ip netns exec "$switch" dnsmasq --keep-in-foreground --conf-file=/dev/null --pid-file --no-resolv --no-hosts --local=/test/ \
+    --host-record=cloud.test,192.0.2.{1,2,3} >&2 &
   for i in 1 2 3; do
     [ ! -e "$dir/$i/root$unit/name.conf" ] || continue
     mkdir -p "$dir/$i/root$unit"

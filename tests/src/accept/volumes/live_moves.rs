@@ -208,10 +208,9 @@ impl<'a> Mover<'a> {
             Ok(Some(vm))
         })?;
         self.counter.has_booted(storage)?;
-        ensure!(
-            self.run(DIGEST)? == self.digest && self.counter.late_writes(&storage.cloud)? == 0,
-            "its bytes have changed"
-        );
+        // On a busy machine, one request is too short for an emulated guest to read its disks.
+        let digest = until("it reads its disks", 2 * CHANGE, || self.run(DIGEST).map(Some))?;
+        ensure!(digest == self.digest && self.counter.late_writes(&storage.cloud)? == 0, "its bytes have changed");
         let pool = vm["storage_pool"].as_str().unwrap_or_default().to_owned();
         until("only the disks that count are left", CHANGE, || {
             let (volumes, images) = (rows(storage.ask("volume list")?, "volumes")?, storage.ceph.images()?);
