@@ -191,7 +191,8 @@ impl Desk {
 
         self.run(&format!("t launch-template add-version app {machine} --user-data $dir/serve"));
         start();
-        self.awaits("done");
+        ["Cancel the refresh", "Replace all VMs"].iter().for_each(|text| self.awaits(text));
+        self.run(r#"await says '^1$' field 'len(it["members"])' scaling-group show app"#);
         assert!(!members().contains(&first));
         self.run("t scaling-group delete app --force --wait; t lb delete app");
     }
@@ -202,10 +203,7 @@ impl Desk {
         let before = boot();
         self.go(&format!("/nodes/rack{host}"));
         self.submits("Reboot", &format!("Reboot rack{host}"));
-        self.awaits("reboot");
-        self.run(&format!(
-            "await says '^[^ ]*$' on {host} 'grep -v {before} /proc/sys/kernel/random/boot_id || echo not yet'"
-        ));
+        self.run(&format!("await says '^[0-9a-f-]+$' on {host} 'grep -v {before} /proc/sys/kernel/random/boot_id'"));
         self.run("await is_well");
         assert_ne!(boot(), before);
     }

@@ -55,7 +55,7 @@ fn moves_in(stock: &Stock) -> Result<Seen> {
     }
     let network = "office,ip=198.51.100.200,ip6=2001:db8::200 --security-group ping";
     let imported = stock.ask(&format!(
-        "vm import wiki.ovf --cpus 1 --memory 128M --disk 1G --hardware virtio --network {network} --wait --timeout 15m"
+        "vm import wiki.ovf --cpus 1 --memory 128M --disk 1G --hardware virtio --network {network} --wait --wait-timeout 15m"
     ));
     stock.ask("node uncordon rack2")?;
     imported.and_then(|_| is_ready(stock))?;
