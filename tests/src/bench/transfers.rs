@@ -77,7 +77,7 @@ fn round(cloud: &Cloud, mib: u64) -> Result<Vec<(&'static str, [f64; 2])>> {
     timed("import", 2, &format!("image import {} --name disk --format raw", source.display()))?;
     timed("export", 1, &format!("image export disk {}", exported.display()))?;
     let vm = typed(&format!("vm create web --image disk --flavor tiny --disk {}MiB --network blue --wait", 2 * mib))?;
-    typed("vm stop web --force --wait")?;
+    typed("vm stop web --grace 0 --wait")?;
     // Only what a VM has written moves with it.
     let [id, host] = ["id", "node"].map(|field| vm[field].as_str().context("the VM has no host"));
     let overlay = format!("{}/*/*/vms/{}/disk.qcow2", cloud.dir().display(), id?);
@@ -88,7 +88,7 @@ fn round(cloud: &Cloud, mib: u64) -> Result<Vec<(&'static str, [f64; 2])>> {
     timed("migration, live", 1, "vm migrate web --wait")?;
     timed("backup", 2, "backup create web --full --wait")?;
     timed("clone", 1, "vm clone web twin --stopped --wait")?;
-    typed("vm stop web --force --wait")?;
+    typed("vm stop web --grace 0 --wait")?;
     timed("restore", 1, "backup restore web --in-place --discard-changes --wait")?;
     for line in ["vm delete twin --wait", "vm delete web --wait"] {
         typed(line)?;

@@ -24,6 +24,8 @@ const REFERENCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference"
 /// The last words of the commands that only read: of a whole list, and of one row.
 const OF_ALL: [&str; 3] = ["list", "status", "top"];
 const OF_ONE: [&str; 4] = ["show", "stats", "history", "explain"];
+/// Links that show nothing of the cloud, or that other interfaces cover.
+const NO_PAGES: [&str; 3] = ["/v1/", "/log", "/manual"];
 
 pub async fn commands(clouds: &[Cloud; 2], tally: &mut Tally) -> Result<()> {
     for file in fs::read_dir(format!("{REFERENCE}/commands"))? {
@@ -79,7 +81,7 @@ pub async fn pages(clouds: &[Cloud; 2], tally: &mut Tally) -> Result<()> {
             }
             if let Ok((_, page)) = get(&clouds[0], &path).await {
                 let links = page.split("<a ").filter_map(|it| it.split_once("href=\"")?.1.split(['"', '#']).next());
-                let is_page = |it: &&str| it.starts_with('/') && !it.starts_with("/v1/") && !it.starts_with("/log");
+                let is_page = |it: &&str| it.starts_with('/') && !NO_PAGES.iter().any(|start| it.starts_with(start));
                 paths.extend(links.filter(is_page).map(|it| it.replace("&amp;", "&")));
             }
             let read = async |cloud: &Cloud| Ok(get(cloud, &path).await?.0);

@@ -49,8 +49,8 @@ impl Cloud {
             "image import disk.raw --name base --format raw",
             "image import disk.raw --name director --format raw",
             "image import disc.iso --name disc --data",
-            "image share base --all",
-            "image share disc --all",
+            "image share base --public",
+            "image share disc --public",
             "lb image director",
         ] {
             typed(&cluster, line)?;
@@ -65,7 +65,7 @@ impl Cloud {
             typed(cluster, &format!("node {verb} {name}"))?;
         }
         let text = |value: &Value| value.as_str().map(String::from).context("no secret is shown");
-        let member = text(&typed(cluster, "user create ann --role member")?["token"])?;
+        let member = text(&typed(cluster, &format!("user create ann --role member --tenant {TENANT}"))?["token"])?;
         let mut create = cluster.trefoil(&["access-key", "create", "sweep", "--output", "json"]);
         let key: Value = serde_json::from_str(&finish("a key", &create.env("TREFOIL_TOKEN", &member).output()?)?)?;
         let access_key = format!("{}:{}", text(&key["access_key_id"])?, text(&key["secret_access_key"])?);
