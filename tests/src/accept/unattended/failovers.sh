@@ -1,6 +1,7 @@
 #!/bin/bash
 # Cuts the power of a VM's host again and again: in turn of a server with an OSD and a monitor, and of a fourth one without them.
 # `installed.sh` sources this file.
+# shellcheck disable=SC2154
 
 now_millis() { date +%s%3N; }
 
