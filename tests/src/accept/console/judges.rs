@@ -80,7 +80,8 @@ fn on_the_packages(script: &str) -> Seen {
 pub(super) fn furnish(up: &Up) {
     let lines = format!(
         "price set 0.01; invoice seller Example --currency EUR; vm create web {MACHINE} --wait; backup create web --wait; \
-         price set 900; vm suspend web --wait; vm stop web --wait; vm recover web --from-image debian-13 --wait; vm start web --wait; \
+         price set 900; vm suspend web --wait; vm stop web --wait; \
+         vm recover web --from-image debian-13 --discard-changes --wait; vm start web --wait; \
          security-group create default --in icmp; floating-ip pool 203.0.113.10-203.0.113.20; floating-ip create; \
          lb image debian-13; lb create shop --network blue --port 80; lb add shop web; \
          invoice credit 0.01 --reason outage; invoice close --now"
