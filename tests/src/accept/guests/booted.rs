@@ -110,7 +110,7 @@ pub fn back_and_forth() -> Seen {
         run(&["vm migrate web --wait", "vm stop web --wait", "vm remove-nic web data"]);
         run(&["snapshot revert web new --discard-changes --wait", "snapshot delete old"]);
         boots_with("new eth0 lo");
-        run(&["vm stop web --grace 0 --wait", "vm recover web --from-image template --wait"]);
+        run(&["vm stop web --grace 0 --wait", "vm recover web --from-image template --discard-changes --wait"]);
         boots_with("new eth0 lo");
         "all of it".into()
     })

@@ -39,7 +39,7 @@ pub fn data_disks() -> Seen {
         lab.run("snapshot create web off --wait; vm migrate web --wait");
         boots_with(lab, 2, "db 128 one two three log 8.");
         lab.run(&format!(
-            "vm stop web --wait; vm recover web --from-image {} --wait",
+            "vm stop web --wait; vm recover web --from-image {} --discard-changes --wait",
             increment["id"].as_str().unwrap()
         ));
         boots_with(lab, 2, "db 128 one two log 8 old.");
