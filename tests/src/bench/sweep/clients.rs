@@ -76,7 +76,9 @@ pub async fn pages(clouds: &[Cloud; 2], tally: &mut Tally) -> Result<()> {
         };
         let (mut shapes, mut paths) = (BTreeSet::new(), VecDeque::from(["/".to_owned()]));
         while let Some(path) = paths.pop_front() {
-            if !shapes.insert(shape_of(&path)) {
+            // A list's filters combine into thousands of pages, so each is taken alone.
+            let filters = path.matches('=').count() - path.matches("tenant=").count();
+            if filters > 1 || !shapes.insert(shape_of(&path)) {
                 continue;
             }
             if let Ok((_, page)) = get(&clouds[0], &path).await {
