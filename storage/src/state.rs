@@ -97,6 +97,7 @@ pub(crate) struct Tables {
     path: PathBuf,
     number: u64,
     pending: Mutex<Pending>,
+    vm_index: Mutex<history::VmIndex>,
     /// Declared after `db`, because it must be dropped after the database is closed.
     replaced: RemoveWhenReplaced,
 }
@@ -292,7 +293,7 @@ impl Tables {
 
     fn new(db: DB, path: PathBuf, number: u64) -> Self {
         let replaced = RemoveWhenReplaced { path: path.clone(), replaced: AtomicBool::new(false) };
-        Self { db, path, number, pending: Mutex::default(), replaced }
+        Self { db, path, number, pending: Mutex::default(), vm_index: Mutex::default(), replaced }
     }
 
     pub(crate) fn load(&self) -> Result<Loaded, StorageError> {

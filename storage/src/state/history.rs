@@ -1,6 +1,9 @@
 //! The history on disk, by log index (ADR 0071). It is written with the rows, and is included in snapshots but not in backups.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    sync::{MutexGuard, PoisonError},
+};
 
 use model::{
     State, Timestamp, format,
@@ -15,6 +18,21 @@ const PREFIX: &[u8] = b"undo";
 
 pub(super) fn key(index: u64) -> Vec<u8> {
     [PREFIX, &index.to_be_bytes()].concat()
+}
+
+/// Finds the records of one VM. It is only in memory, and each reader first adds the records that are new.
+#[derive(Default)]
+pub(super) struct VmIndex {
+    /// The newest record that was added.
+    last: u64,
+    /// Log indexes, oldest first, by the key of the VM's row.
+    changes: BTreeMap<Vec<u8>, Vec<u64>>,
+}
+
+impl Tables {
+    fn vm_index(&self) -> MutexGuard<'_, VmIndex> {
+        self.vm_index.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// A consistent view of the rows and their history. The tables can change meanwhile.
@@ -45,6 +63,10 @@ impl StateStore {
                     let (mut batch, mut options) = (WriteBatch::default(), WriteOptions::default());
                     batch.delete_range_cf(tables.meta_family(), key(0), key(undo.index + 1));
                     options.disable_wal(true);
+                    tables.vm_index().changes.retain(|_, indexes| {
+                        indexes.retain(|index| *index > undo.index);
+                        !indexes.is_empty()
+                    });
                     return self
                         .guard(tables.db.write_opt(batch, &options).map_err(StorageError::database(&tables.path)));
                 }
@@ -60,6 +82,31 @@ impl Frozen<'_> {
     /// Iterates over the history, newest first.
     pub fn history(&self) -> impl Iterator<Item = Result<Undo, StorageError>> {
         self.records().map(|record| record.map(|(undo, _)| undo))
+    }
+
+    /// Iterates over the records that change the VM with this key, newest first.
+    ///
+    /// # Errors
+    /// When the disk fails, or the history is damaged.
+    pub fn history_of_vm(&self, vm: &[u8]) -> Result<impl Iterator<Item = Result<Undo, StorageError>>, StorageError> {
+        let mut index = self.tables.vm_index();
+        let (mut newest, mut added) = (index.last, Vec::new());
+        for undo in self.history() {
+            let undo = undo?;
+            if undo.index <= index.last {
+                break;
+            }
+            newest = newest.max(undo.index);
+            added.extend(undo.rows.into_iter().filter(|row| row.0 == history::VMS).map(|row| (row.1, undo.index)));
+        }
+        for (vm, at) in added.into_iter().rev() {
+            index.changes.entry(vm).or_default().push(at);
+        }
+        index.last = newest;
+        // This view lacks the records that are newer than it, and those that were trimmed.
+        let read = |at| self.view.get_cf(self.tables.meta_family(), key(at)).transpose();
+        let records = index.changes.get(vm).cloned().unwrap_or_default().into_iter().rev().filter_map(read);
+        Ok(records.map(|bytes| decoded(&bytes.map_err(StorageError::database(&self.tables.path))?)))
     }
 
     /// Reads a present row.
@@ -138,9 +185,13 @@ impl Frozen<'_> {
             self.view.iterator_cf(self.tables.meta_family(), IteratorMode::From(&key(u64::MAX), Direction::Reverse));
         all.take_while(|record| !matches!(record, Ok((key, _)) if !key.starts_with(PREFIX))).map(|record| {
             let (_, bytes) = record.map_err(StorageError::database(&self.tables.path))?;
-            Ok((format::decode_known(&bytes).map_err(|_| StorageError::damaged("the history"))?, bytes.len()))
+            Ok((decoded(&bytes)?, bytes.len()))
         })
     }
+}
+
+fn decoded(bytes: &[u8]) -> Result<Undo, StorageError> {
+    format::decode_known(bytes).map_err(|_| StorageError::damaged("the history"))
 }
 
 /// Rows by table and key. The value is `None` for a row that did not exist.

@@ -200,3 +200,29 @@ fn earlier_states_come_back_until_their_history_is_trimmed() {
         assert_eq!([1, 2, 3, 9].map(value), values);
     }
 }
+
+#[test]
+fn the_history_of_one_vm_follows_writes_and_trims() {
+    use model::history::{Undo, VMS};
+    let folder = tempfile::tempdir().unwrap();
+    let (store, _) = StateStore::open(folder.path(), returning()).unwrap();
+    let write = |index: u64, rows: &[(u8, u8)]| {
+        let rows = rows.iter().map(|(table, key)| (*table, vec![*key], None)).collect();
+        let undo =
+            Undo { index, at: Timestamp(index), actor: Actor::System, request: None, action: String::new(), rows };
+        store.write(Batch { history: vec![undo], ..Batch::default() }).unwrap();
+    };
+    let of = |frozen: &Frozen, vm: u8| Vec::from_iter(frozen.history_of_vm(&[vm]).unwrap().map(|it| it.unwrap().index));
+    let both = || store.frozen(|frozen| [of(frozen, 1), of(frozen, 2)]);
+    write(1, &[(VMS, 1)]);
+    write(2, &[(VMS, 2), (VMS + 1, 1)]);
+    write(3, &[(VMS, 1), (VMS, 2)]);
+    assert_eq!(both(), [vec![3, 1], vec![3, 2]]);
+    store.frozen(|older| {
+        write(4, &[(VMS, 1)]);
+        assert_eq!(both(), [vec![4, 3, 1], vec![3, 2]]);
+        assert_eq!(of(older, 1), [3, 1]);
+    });
+    store.trim_history(Timestamp(3), u64::MAX).unwrap();
+    assert_eq!(both(), [vec![4, 3], vec![3]]);
+}

@@ -5,7 +5,7 @@ use model::{
     Actor, Noun, State, Vm, VmId, format,
     history::{Undo, VMS},
 };
-use storage::state::Frozen;
+use storage::{failure::StorageError, state::Frozen};
 
 use crate::{
     core::{
@@ -38,7 +38,11 @@ impl Service {
             core.replica.tables().frozen(|frozen| {
                 let fits = |vm: &Vm| is_seen(vm) && id.map_or(vm.name == body.vm, |id| vm.id == id);
                 let present = id.map_or(Ok(None), |id| present(frozen, id))?.filter(fits);
-                let vm = if present.is_some() { present } else { former(frozen, fits)? };
+                let vm = match (present, id) {
+                    (Some(vm), _) => Some(vm),
+                    (None, Some(id)) => former(frozen.history_of_vm(&format::encode(&id)).map_err(damaged)?, fits)?,
+                    (None, None) => former(frozen.history(), fits)?,
+                };
                 changes(core, frozen, &vm.ok_or_else(|| resolve::missing(Noun::Vm, &body.vm))?)
             })
         };
@@ -51,8 +55,11 @@ fn present(frozen: &Frozen, id: VmId) -> Result<Option<Vm>, ApiError> {
 }
 
 /// Finds the newest earlier version of a machine for which `fits` is true.
-fn former(frozen: &Frozen, fits: impl Fn(&Vm) -> bool) -> Result<Option<Vm>, ApiError> {
-    for undo in frozen.history() {
+fn former(
+    history: impl Iterator<Item = Result<Undo, StorageError>>,
+    fits: impl Fn(&Vm) -> bool,
+) -> Result<Option<Vm>, ApiError> {
+    for undo in history {
         for (.., row) in undo.map_err(damaged)?.rows.iter().filter(|row| row.0 == VMS) {
             if let Some(vm) = decoded(row.as_deref())?.filter(&fits) {
                 return Ok(Some(vm));
@@ -64,7 +71,7 @@ fn former(frozen: &Frozen, fits: impl Fn(&Vm) -> bool) -> Result<Option<Vm>, Api
 
 fn changes(core: &Core, frozen: &Frozen, vm: &Vm) -> Result<Vec<proto::AuditRecord>, ApiError> {
     let (key, mut after, mut records) = (format::encode(&vm.id), present(frozen, vm.id)?, Vec::new());
-    for undo in frozen.history() {
+    for undo in frozen.history_of_vm(&key).map_err(damaged)? {
         let undo = undo.map_err(damaged)?;
         let Some((.., row)) = undo.rows.iter().find(|row| row.0 == VMS && row.1 == key) else { continue };
         let before = decoded(row.as_deref())?;
