@@ -312,40 +312,29 @@ impl ImageStore {
     /// `NoRoom`, when it must be copied; `Io`.
     pub fn adopt(&self, file: &Path) -> Result<Held> {
         let mut source = File::open(file).map_err(io_error("open", file))?;
-        let mut hasher = blake3::Hasher::new();
+        let mut claim = Claim::own(self, Digest::of(&[]));
+        let path = claim.path();
+        let is_moved = match fs::rename(file, &path) {
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => false,
+            other => other.map(|()| true).map_err(io_error("rename", file))?,
+        };
+        // The file belongs to its writer, perhaps a guest's process. From now on nobody may write it.
+        source.set_permissions(fs::Permissions::from_mode(BLOB_MODE)).map_err(io_error("protect", file))?;
+        let mut hasher = Box::new(blake3::Hasher::new());
         let size_bytes = hash_into(&mut hasher, &mut source).map_err(io_error("read", file))?;
         let digest = Digest(*hasher.finalize().as_bytes());
+        claim.digest = digest;
         match self.verified(digest) {
-            Ok(_) => fs::remove_file(file).map_err(io_error("remove", file))?,
+            _ if !is_moved => self.copy_in(file, source, digest, size_bytes)?,
+            Ok(_) => {}
+            // The rename to the blob's name comes last, after the sync, so a crash leaves the blob complete or absent.
             Err(ImageError::Missing(_) | ImageError::Damaged { .. }) => {
-                self.take_in(file, source, digest, size_bytes)?
+                Incoming { file: source, path, hasher, offset: size_bytes, size_bytes, claim }.finish()?;
             }
             Err(other) => return Err(other),
         }
         self.touch(digest);
         Ok(Held { digest, size_bytes, idle: Duration::ZERO })
-    }
-
-    /// Moves the file into the store. The rename to the blob's name comes last, after the sync, so a crash leaves the blob complete
-    /// or absent.
-    fn take_in(&self, file: &Path, mut source: File, digest: Digest, size_bytes: u64) -> Result<()> {
-        let claim = Claim::own(self, digest);
-        let partial = claim.path();
-        match fs::rename(file, &partial) {
-            Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
-                drop(claim);
-                return self.copy_in(file, source, digest, size_bytes);
-            }
-            Err(error) => return Err(io_error("rename", file)(error)),
-        }
-        // The file belongs to its writer, perhaps a guest's process. From now on nobody may write it.
-        source.set_permissions(fs::Permissions::from_mode(BLOB_MODE)).map_err(io_error("protect", &partial))?;
-        let mut hasher = Box::new(blake3::Hasher::new());
-        // Hash the file once more, because it could be written until now.
-        source.rewind().map_err(io_error("seek in", &partial))?;
-        let offset = hash_into(&mut hasher, &mut source).map_err(io_error("read", &partial))?;
-        Incoming { file: source, path: partial, hasher, offset, size_bytes, claim }.finish().map(drop)
     }
 
     fn copy_in(&self, file: &Path, mut source: File, digest: Digest, size_bytes: u64) -> Result<()> {

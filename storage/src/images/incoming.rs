@@ -14,7 +14,7 @@ use super::{BLOB_MODE, ImageError, ImageStore, PARTIAL, READ_BYTES, Result, Stam
 /// The right to write one file.
 pub(super) struct Claim {
     store: ImageStore,
-    digest: Digest,
+    pub(super) digest: Digest,
     name: String,
     /// True if the file is kept, so that the next writer can resume it.
     shared: bool,
