@@ -38,7 +38,7 @@ impl GuestDevices for Libvirt {
             return Ok(Devices { cards: parsed(&record.macs), discs: record.discs, disks });
         }
         let gone = || HypervisorError::Transient(format!("{vm} is not on this host"));
-        let xml = describe(&self.domain(vm)?.ok_or_else(gone)?)?;
+        let xml = self.domain(vm)?.ok_or_else(gone)?.xml_at_once()?;
         let macs: Vec<_> = cards(&xml).into_iter().map(|card| card.mac).collect();
         let drives = disks(&xml).into_iter().filter(|disk| disk.is_cdrom);
         let discs = drives.map(|drive| drive.file.as_deref().and_then(digest_of)).collect();

@@ -4,6 +4,7 @@
 use std::{
     collections::BTreeSet,
     ffi::CString,
+    fs,
     path::Path,
     thread,
     time::{Duration, Instant},
@@ -35,6 +36,8 @@ use crate::pool::{Access, Token};
 
 /// Time for a short call of this agent, such as a measurement, to leave a guest.
 const IDLE_LIMIT: Duration = Duration::from_secs(2);
+/// libvirtd saves each running domain here after each change, for its own restart.
+const STATUS_FILES: &str = "/run/libvirt/qemu";
 
 impl GuestVolumes for Libvirt {
     fn dirs(&self) -> &GuestDirs {
@@ -46,7 +49,8 @@ impl GuestVolumes for Libvirt {
     }
 
     fn open_volumes(&self, vm: VmId) -> Result<BTreeSet<VolumeId>> {
-        Ok(self.unless_gone(vm, |domain| domain.disks())?.iter().flatten().filter_map(|disk| disk.volume).collect())
+        let xml = self.unless_gone(vm, |domain| domain.xml_at_once())?.unwrap_or_default();
+        Ok(disks(&xml).into_iter().filter_map(|disk| disk.volume).collect())
     }
 
     fn must_be_idle(&self, vm: VmId) -> Result<()> {
@@ -65,7 +69,7 @@ impl GuestVolumes for Libvirt {
     }
 
     fn token(&self, vm: VmId) -> Result<Option<Token>> {
-        Ok(token_in(&self.running(vm)?.0.call("describing", |d| d.xml_desc(0))?))
+        Ok(token_in(&self.running(vm)?.0.xml_at_once()?))
     }
 
     fn tracked_bitmap(&self, vm: VmId) -> Result<Option<String>> {
@@ -169,7 +173,17 @@ impl Libvirt {
 }
 
 impl Handle<'_> {
-    /// Lists the disks of the running domain, or else those of its definition. Never waits for the guest.
+    /// Returns the domain's XML for a scan. Asked for it, libvirt 11 waits 30 s behind a call that hangs with the guest's pool.
+    pub fn xml_at_once(&self) -> Result<String> {
+        let saved = || {
+            let status = fs::read_to_string(format!("{STATUS_FILES}/{}.xml", self.domain.name().ok()?)).ok()?;
+            // The part before it has the disks of jobs.
+            Some(status[status.find("<domain ")?..].to_owned())
+        };
+        is_busy(&self.domain).then(saved).flatten().map_or_else(|| self.call("describing", |d| d.xml_desc(0)), Ok)
+    }
+
+    /// Lists the disks of the running domain, or else those of its definition.
     pub fn disks(&self) -> Result<Vec<Disk>> {
         self.call("describing", |d| d.xml_desc(0)).map(|xml| disks(&xml))
     }

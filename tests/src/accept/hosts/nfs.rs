@@ -144,6 +144,9 @@ pub(super) fn away(stock: &Stock) -> Result<Seen> {
         stock.create(1, "local", &format!("{SECTOR} --storage-pool local"))?;
         stock.says("local", "READY boots=1")?;
         stock.ask("vm stop local --grace 0 --wait")?;
+        let waits = format!("journalctl -u libvirtd --since=-{}s | grep GetXMLDesc || true", began.elapsed().as_secs());
+        let waits = stock.on(1, &waits)?;
+        ensure!(waits.is_empty(), "a scan has waited for the guest that hangs: {waits}");
         until("the outage is over", 2 * OUTAGE, || {
             ensure!(!nodes()?.to_string().contains("\"lost\""), "a host is lost");
             Ok((began.elapsed() >= OUTAGE).then_some(()))
