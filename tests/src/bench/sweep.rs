@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use anyhow::Result;
 use serde::Serialize;
+use testkit::tour::{self, Step};
 
 use self::cloud::Cloud;
 use super::tenant::FACTOR;
@@ -15,8 +16,8 @@ mod calls;
 mod clients;
 mod cloud;
 
-/// Times that each read is made. The median counts.
-const READS: usize = 7;
+/// Times that each read is made. The cheapest sample counts, because heartbeats and planners add their time to the others.
+const READS: usize = 5;
 /// The most that a call may cost at ten times the cloud, for a reply of the same size.
 pub const MAX_GROWTH: f64 = 2.0;
 
@@ -82,10 +83,10 @@ impl Tally {
         &mut self,
         clouds: &[Cloud; 2],
         (interface, what): (Interface, &str),
-        read: impl AsyncFn(&Cloud) -> Result<Sample>,
+        read: impl AsyncFn(&Cloud, usize) -> Result<Sample>,
     ) {
         for (side, cloud) in clouds.iter().enumerate().cycle().take(2 * READS) {
-            let sample = read(cloud).await;
+            let sample = read(cloud, side).await;
             let is_refused = sample.is_err();
             self.note(interface, what, side, sample);
             if is_refused {
@@ -95,19 +96,20 @@ impl Tally {
     }
 
     fn into_sweep(self, machines: [usize; 2]) -> Sweep {
-        let median = |mut all: Vec<Sample>| {
-            all.sort_by_key(|it| it.cpu);
-            all.get(all.len() / 2).copied()
-        };
         let cost = |((interface, what), sides): (_, [Vec<Sample>; 2])| {
-            let [few, many] = sides.map(median);
+            let [few, many] = sides.map(|all| all.into_iter().min_by_key(|it| it.cpu));
             let both = [few?, many?];
             let (millis, reply_bytes) = (both.map(|it| 1000.0 * it.cpu.as_secs_f64()), both.map(|it| it.reply_bytes));
             Some(Cost { interface, what, millis, reply_bytes })
         };
         let mut costs: Vec<Cost> = self.samples.into_iter().filter_map(cost).collect();
         costs.sort_by(|a, b| b.growth().total_cmp(&a.growth()));
-        Sweep { machines, costs, refused: self.refused }
+        let mut refused = self.refused;
+        // A call that may come too late has its figure from another round.
+        for cost in &costs {
+            refused.remove(&format!("{:?} {}", cost.interface, cost.what));
+        }
+        Sweep { machines, costs, refused }
     }
 }
 
@@ -122,10 +124,16 @@ pub async fn measure(root: &Path, size: usize, rounds: usize) -> Result<Sweep> {
     let mut tally = Tally::default();
     let interfaces = [Interface::Grpc, Interface::Http].into_iter().cycle().take(2 * rounds);
     for (round, interface) in (1..).zip(interfaces) {
-        for step in testkit::tour::steps(round, cloud::HOST, super::TENANT) {
-            calls::play(&clouds, interface, &step, &mut tally).await;
+        let steps = tour::steps(round, cloud::HOST, super::TENANT);
+        eprintln!("  the sweep: round {round} of {}", 2 * rounds);
+        for (at, step) in steps.iter().enumerate() {
+            calls::play(&clouds, interface, step, &mut tally).await;
+            // Later steps restore the backup that this one may have cancelled.
+            if matches!(step, Step::Change(call, ..) if call.name() == "CancelVmCopy") {
+                calls::play(&clouds, interface, &steps[at - 1], &mut tally).await;
+            }
             // Here the tour's tenant has a resource of each kind.
-            if round == 1 && matches!(&step, testkit::tour::Step::Place(place) if place == "changed") {
+            if round == 1 && matches!(step, Step::Place(place) if place == "changed") {
                 calls::read_all(&clouds, &mut tally).await;
                 clients::commands(&clouds, &mut tally).await?;
                 clients::pages(&clouds, &mut tally).await?;

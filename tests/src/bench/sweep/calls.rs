@@ -65,7 +65,7 @@ pub async fn read_all(clouds: &[Cloud; 2], tally: &mut Tally) {
             continue;
         }
         for interface in [Interface::Grpc, Interface::Http] {
-            let read = async |cloud: &Cloud| {
+            let read = async |cloud: &Cloud, _| {
                 let call = match read_of(cloud, path, name, TENANT).await {
                     Ok(call) => call,
                     Err(_) => read_of(cloud, path, name, TOUR_TENANT).await?,

@@ -1,7 +1,7 @@
 //! The reads of the command line, the console and EC2.
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     fs,
     time::Duration,
 };
@@ -48,7 +48,7 @@ pub async fn commands(clouds: &[Cloud; 2], tally: &mut Tally) -> Result<()> {
                     }
                 }
             }
-            let read = async |cloud: &Cloud| Ok(run(cloud, arguments.0, &arguments.1).await?.0);
+            let read = async |cloud: &Cloud, _| Ok(run(cloud, arguments.0, &arguments.1).await?.0);
             tally.repeat(clouds, (Interface::Cli, line), read).await;
         }
     }
@@ -74,23 +74,31 @@ pub async fn pages(clouds: &[Cloud; 2], tally: &mut Tally) -> Result<()> {
             let token = if role == "member" { &cloud.member } else { &cloud.cluster().access().token };
             cloud.curl(path, &["-H", &bearer(token)]).await
         };
-        let (mut shapes, mut paths) = (BTreeSet::new(), VecDeque::from(["/".to_owned()]));
-        while let Some(path) = paths.pop_front() {
+        // Ids differ between the clouds, so each has its own path.
+        let (mut shapes, mut pairs) = (BTreeSet::new(), VecDeque::from([["/", "/"].map(String::from)]));
+        while let Some(paths) = pairs.pop_front() {
             // A list's filters combine into thousands of pages, so each is taken alone.
-            let filters = path.matches('=').count() - path.matches("tenant=").count();
-            if filters > 1 || !shapes.insert(shape_of(&path)) {
+            let filters = paths[0].matches('=').count() - paths[0].matches("tenant=").count();
+            if filters > 1 || !shapes.insert(shape_of(&paths[0])) {
                 continue;
             }
-            if let Ok((_, page)) = get(&clouds[0], &path).await {
-                let links = page.split("<a ").filter_map(|it| it.split_once("href=\"")?.1.split(['"', '#']).next());
-                let is_page = |it: &&str| it.starts_with('/') && !NO_PAGES.iter().any(|start| it.starts_with(start));
-                paths.extend(links.filter(is_page).map(|it| it.replace("&amp;", "&")));
+            if let (Ok((_, few)), Ok((_, many))) = (get(&clouds[0], &paths[0]).await, get(&clouds[1], &paths[1]).await)
+            {
+                let others: BTreeMap<_, _> = links(&many).into_iter().rev().map(|it| (shape_of(&it), it)).collect();
+                let with_other = |link: String| others.get(&shape_of(&link)).map(|other| [link, other.clone()]);
+                pairs.extend(links(&few).into_iter().filter_map(with_other));
             }
-            let read = async |cloud: &Cloud| Ok(get(cloud, &path).await?.0);
-            tally.repeat(clouds, (Interface::Console, &format!("{path} as {role}")), read).await;
+            let read = async |cloud: &Cloud, side: usize| Ok(get(cloud, &paths[side]).await?.0);
+            tally.repeat(clouds, (Interface::Console, &format!("{} as {role}", paths[0])), read).await;
         }
     }
     Ok(())
+}
+
+fn links(page: &str) -> Vec<String> {
+    let all = page.split("<a ").filter_map(|it| it.split_once("href=\"")?.1.split(['"', '#']).next());
+    let is_page = |it: &&str| it.starts_with('/') && !NO_PAGES.iter().any(|start| it.starts_with(start));
+    all.filter(is_page).map(|it| it.replace("&amp;", "&")).collect()
 }
 
 /// Leaves out the name, which is a path's second part, and the query's values.
@@ -112,7 +120,7 @@ pub async fn ec2_actions(clouds: &[Cloud; 2], tally: &mut Tally) -> Result<()> {
         };
         // Some actions have no pages.
         let more = if send(&clouds[0], "&MaxResults=100").await.is_ok() { "&MaxResults=100" } else { "" };
-        tally.repeat(clouds, (Interface::Ec2, action), async |cloud| send(cloud, more).await).await;
+        tally.repeat(clouds, (Interface::Ec2, action), async |cloud, _| send(cloud, more).await).await;
     }
     Ok(())
 }
