@@ -56,6 +56,11 @@ pub fn lines() -> Vec<Line> {
             || installed("failovers").boxed_local(),
         ),
         line(
+            "ten cuts of the management link alone, also with another server down",
+            "no living OSD is marked down",
+            || installed("management").boxed_local(),
+        ),
+        line(
             "a host is powered off cleanly",
             "its guest in Ceph runs elsewhere within 30 s, and a mail is sent",
             || installed("poweroff").boxed_local(),

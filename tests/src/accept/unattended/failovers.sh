@@ -30,7 +30,7 @@ cut_once() {
   began=$(now_millis)
   machines unplug "$1"
   await says "^running rack[^$1]" field 'it["status"], it["node"]' vm show victim
-  echo "$(victim_was "$began" lost) $(ceph_logged "$began" $other ceph.log 'is new leader')" \
+  echo "$(victim_was "$began" pending) $(ceph_logged "$began" $other ceph.log 'is new leader')" \
     "$(ceph_logged "$began" $other ceph.log 'osd.[0-9]+ failed')" \
     "$(ceph_logged "$began" $other ceph.audit.log 'blocklist.*finished') $(victim_was "$began" running)" | tee -a "$2" >&2
   machines boot "$1" >&2
@@ -64,4 +64,31 @@ failovers() {
   with=$(of_column "$dir/with-ceph" 5) without=$(of_column "$dir/without-ceph" 5)
   awk -v seen="median/worst, s: ${seen}without Ceph's daemons ${without/ //}" '{
     printf "%.2f and %.2f times; %s\n", $1 / $3, $2 / $4, seen; exit !($1 / $3 <= 1.3 && $2 / $4 <= 1.8) }' <<<"$with $without"
+}
+
+# Drops all that server $1 sends from or to Trefoil's ports, and leaves Ceph's alone. $2 is `add` or `del`.
+management_rule() {
+  local end
+  for end in sport dport; do ip -n "$switch-$1" rule "$2" $end 7470-7480 blackhole; done
+}
+
+# Cuts only the management traffic of a server, until its lease has long ended. Server 3 is off in the second half.
+management_cuts() {
+  local cut host began
+  began=$(now_millis)
+  for cut in $(seq 10); do
+    host=$((cut % 2 + 1))
+    if ((cut == 6)); then
+      machines unplug 3
+      await says '2 up' on 1 'ceph osd stat'
+    fi
+    management_rule $host add
+    # Without a majority no loss is recorded, so the time stands for it.
+    if ((cut < 6)); then await says "rack$host .*lost" t node list; else sleep 10; fi
+    management_rule $host del
+    await says "rack$host +up" t node list
+  done
+  [ "$(ceph_logged "$began" 1 ceph.log 'failed .*host=rack[12]')" = -1 ] || fail 'a living OSD was marked down'
+  machines boot 3
+  echo 'none'
 }

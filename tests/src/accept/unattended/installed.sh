@@ -1,6 +1,6 @@
 #!/bin/bash
 # One story on three machines that are installed by the manual, each with a controller, real guests, and a part of Ceph.
-#   installed.sh update|refusals|drills|stall|failovers|load|poweroff|blackout|room|shell
+#   installed.sh update|refusals|drills|stall|failovers|management|load|poweroff|blackout|room|shell
 # The last line says what was seen. Status 3: skipped.
 # shellcheck source=tests/src/accept/machines.sh
 . "$(dirname "$0")/../machines.sh"
@@ -262,6 +262,7 @@ case $1 in
   drills) drills ;;
   stall) stall ;;
   failovers) failovers ;;
+  management) management_cuts ;;
   load) load ;;
   poweroff) poweroff ;;
   blackout) blackout ;;
