@@ -23,7 +23,7 @@ use super::{
     upkeep,
 };
 
-/// A dead server stalls all guests until Ceph notices it. These settings shorten that from about 25 s to 10 s.
+/// A dead server stalls all guests until Ceph notices it. These settings shorten that, as do some of `upkeep`.
 const SETTINGS: &str = "[global]
 osd_heartbeat_grace = 5
 osd_heartbeat_interval = 1

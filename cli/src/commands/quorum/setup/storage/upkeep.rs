@@ -17,11 +17,14 @@ use super::{
 };
 
 /// Each is set unless it has a value already: its section, name and value, and the first Ceph release that knows it.
-const SETTINGS: [(&str, &str, &str, u32); 6] = [
+const SETTINGS: [(&str, &str, &str, u32); 8] = [
     ("mon", REPAIR_OPTION, REPAIRS_HELD, 0),
     // By default an OSD waits up to 5 s to report a dead one, and monitors wait 1 s before each map of the failover.
     ("osd", "osd_mon_report_interval", "0", 0),
     ("mon", "paxos_propose_interval", "0.1", 0),
+    // By default a client whose request went to a dead OSD asks for a newer map only after 10 to 15 s.
+    ("client", "objecter_timeout", "1", 0),
+    ("client", "objecter_tick_interval", "0.5", 0),
     // By default a small disk may get a quarter more than its share, and the fullest disk stops the pool.
     ("mgr", "mgr/balancer/upmap_max_deviation", "1", 0),
     // By default one slow operation is a warning for a day.
