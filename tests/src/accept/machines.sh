@@ -28,7 +28,11 @@ await() {
 guest() { t vm console "$1" <<<"$2" >/dev/null 2>&1; }
 host_of() { field 'it["node"][-1]' vm show "$1"; }
 boots() { for i in 1 2 3; do on $i 'cat /proc/sys/kernel/random/boot_id'; done; }
-is_well() { says 'nothing stands in the way' t node update --all --dry-run && says '^([0-9]+) pgs: \1 active.clean;' on 1 'ceph pg stat'; }
+# A dry run starts `ceph` on each machine. Without the pause those of several tries fill the shared CPUs, and none answers in time.
+is_well() {
+  says '^([0-9]+) pgs: \1 active.clean;' on 1 'ceph pg stat' || return
+  says 'nothing stands in the way' t node update --all --dry-run || { sleep 5; false; }
+}
 is_mailed() { says "$1" python3 -m quopri -d "$dir/mail"; }
 receive_mail() { ip netns exec "$switch" /usr/bin/python3 -u -m aiosmtpd -n -l 192.0.2.254:2525 >"$dir/mail" & }
 
