@@ -20,8 +20,8 @@ pub use crate::pem_file::TlsError;
 pub use authority::{AuthorityNumber, CertificateAuthority, RecoveryKey, Signer};
 pub use credentials::{Credentials, acceptor, acceptor_for_people, incoming, provider};
 pub use dial::{
-    ClientTls, Judge, client_tls, client_tls_ca, connect, connect_session, connect_with, host_tls, none_of_the_past,
-    reach,
+    ClientTls, HTTP2_FRAME_BYTES, Judge, client_tls, client_tls_ca, connect, connect_session, connect_with, host_tls,
+    none_of_the_past, reach,
 };
 
 mod authority;

@@ -257,6 +257,7 @@ fn router(core: &Arc<Core>, standard: &tonic::service::Routes) -> Router {
     Server::builder()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_frame_size(tls::HTTP2_FRAME_BYTES)
         .max_concurrent_streams(CALLS_PER_CONNECTION)
         .http2_max_header_list_size(MAX_METADATA_BYTES)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))

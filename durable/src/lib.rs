@@ -1,11 +1,18 @@
 //! Replaces small files atomically. After `kill -9` or a power loss, a file has either its old or its new content, never a part.
+//! Also keeps the sync of a large file short.
 
 use std::{
     fs::{File, Permissions},
     io::{self, Write},
+    num::NonZeroU64,
     os::unix::fs::PermissionsExt,
     path::Path,
 };
+
+use rustix::fs::{Advice, fadvise};
+
+/// [`write_behind`] hands this much to the disk at a time.
+const WRITE_BEHIND_BYTES: u64 = 8 << 20;
 
 /// The mode of a file that only its owner may read.
 pub const PRIVATE: u32 = 0o600;
@@ -27,6 +34,17 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     file.as_file().sync_all()?;
     file.persist(path)?;
     File::open(dir)?.sync_all()
+}
+
+/// Has the kernel begin to write a large file while it is still received. Call it after each write of `length` bytes at `offset`.
+///
+/// Otherwise the disk begins only at the final sync, which also stalls other files' syncs for long. It does not replace that sync.
+pub fn write_behind(file: &File, offset: u64, length: usize) {
+    let [start, end] = [offset, offset + length as u64].map(|at| at - at % WRITE_BEHIND_BYTES);
+    if let Some(length) = NonZeroU64::new(end - start) {
+        // On dirty pages, this advice begins their writeback. The sync reports any error.
+        let _ = fadvise(file, start, Some(length), Advice::DontNeed);
+    }
 }
 
 // Rebuilds every crate when the shared build folder was last used by another clone: cargo compares only the times of files.

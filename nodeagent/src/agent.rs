@@ -380,6 +380,7 @@ pub async fn serve_data(host: Arc<Host>, listener: TcpListener) -> Result<()> {
     let service = NodeDataServer::new(DataService::new(host.clone())).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let connections = incoming(listener, acceptor(host.trust.credentials())?);
     Server::builder()
+        .max_frame_size(api::tls::HTTP2_FRAME_BYTES)
         .http2_keepalive_interval(Some(relay::KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(relay::KEEPALIVE_TIMEOUT))
         .add_service(service)

@@ -180,6 +180,7 @@ impl Client {
         while let Some(chunk) = tokio::time::timeout(STALL, stream.message()).await.map_err(stalled)?? {
             hasher.update(&chunk.data);
             file.write_all(&chunk.data).map_err(|e| local("write", path, &e))?;
+            durable::write_behind(&file, received, chunk.data.len());
             received += chunk.data.len() as u64;
             progress(received);
         }

@@ -48,6 +48,8 @@ const SESSION_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// Flow control windows: an image stream over 10 Gbit/s and 1 ms in flight needs about 1.25 MB.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+/// The largest HTTP/2 frame that is taken. Each frame of a disk's bytes costs a system call, and the default is 16 KiB.
+pub const HTTP2_FRAME_BYTES: u32 = 128 << 10;
 
 /// An extra check of a server, after its certificate was verified. `Err` says why the server is refused.
 pub type Judge = Arc<dyn Fn(&Holder) -> Result<(), String> + Send + Sync>;
@@ -228,6 +230,7 @@ fn tuned(endpoint: Endpoint, keepalive: Duration) -> Endpoint {
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_frame_size(HTTP2_FRAME_BYTES)
 }
 
 #[derive(Clone)]

@@ -95,6 +95,7 @@ impl Incoming {
             return Err(ImageError::Length { digest: self.claim.digest, wanted: self.size_bytes, found: end });
         }
         self.file.write_all(bytes).map_err(io_error("write", &self.path))?;
+        durable::write_behind(&self.file, self.offset, bytes.len());
         let (behind, to_come) = (self.offset - self.hasher.count(), self.size_bytes - self.offset);
         self.offset = end;
         if behind == 0 {
