@@ -6,7 +6,6 @@ use std::{
     io,
     os::unix::fs::{DirBuilderExt, PermissionsExt, chown},
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -15,7 +14,10 @@ use api::{
     proto::RelayChannel,
 };
 use model::{NodeId, VmId};
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep, timeout},
+};
 use tonic::Status;
 
 use crate::{
@@ -34,7 +36,8 @@ const VIRTQEMUD: &str = "/run/libvirt/virtqemud-sock";
 pub struct Arrivals {
     dir: PathBuf,
     control: Option<PathBuf>,
-    expected: Mutex<BTreeMap<VmId, Arrival>>,
+    expected: watch::Sender<BTreeMap<VmId, Arrival>>,
+    news: Notify,
 }
 
 /// An expected incoming migration.
@@ -68,7 +71,7 @@ fn present_socket(configured: &Path, modular: &Path) -> PathBuf {
 impl Arrivals {
     /// `control` is libvirtd's own socket. Without it, no guest can migrate in through sockets.
     pub fn new(dir: PathBuf, control: Option<PathBuf>) -> Self {
-        Self { dir, control, expected: Mutex::default() }
+        Self { dir, control, expected: watch::Sender::default(), news: Notify::new() }
     }
 
     /// Returns whether guests move through sockets: without libvirtd they do not.
@@ -105,31 +108,49 @@ impl Arrivals {
 
     /// Lets the source send the guest from now on. Replaces what was expected of the machine before.
     pub fn expect(&self, vm: VmId, arrival: Arrival) {
-        self.expected().insert(vm, arrival);
+        self.expected.send_modify(|expected| drop(expected.insert(vm, arrival)));
+    }
+
+    /// Waits until this guest is expected, at most for `limit`.
+    pub(crate) async fn until_expected(&self, vm: &str, epoch: u64, limit: Duration) {
+        let (Ok(vm), mut expected) = (vm.parse::<VmId>(), self.expected.subscribe()) else { return };
+        let is_expected = |all: &BTreeMap<VmId, Arrival>| all.get(&vm).is_some_and(|it| it.destination.epoch == epoch);
+        drop(timeout(limit, expected.wait_for(is_expected)).await);
+    }
+
+    /// Has the host scanned at once. A guest that has arrived is paused until a scan finds it.
+    pub(crate) fn note_transfer_ended(&self) {
+        self.news.notify_one();
+    }
+
+    /// Waits until a guest may have arrived. Cancel-safe, and for one caller.
+    pub(crate) async fn transfer_ended(&self) {
+        self.news.notified().await;
     }
 
     /// Refuses all incoming guests except these from now on. The others have arrived or were given up, and their open connections
     /// end a minute later.
     pub fn retain(&self, expected: &BTreeMap<VmId, u64>) {
-        self.expected().retain(|vm, arrival| {
+        let stays = |vm: &VmId, arrival: &mut Arrival| {
             let stays = expected.get(vm) == Some(&arrival.destination.epoch);
             if !stays && self.have_sockets() {
                 // The next arrival removes a folder that is left.
                 let _ = fs::remove_dir_all(self.folder(*vm));
             }
             stays
-        });
+        };
+        self.expected.send_modify(|all| all.retain(stays));
     }
 
     /// Returns the expected guests, each with the epoch of the placement that it will have.
     pub fn epochs(&self) -> BTreeMap<VmId, u64> {
-        self.expected().iter().map(|(vm, arrival)| (*vm, arrival.destination.epoch)).collect()
+        self.expected.borrow().iter().map(|(vm, arrival)| (*vm, arrival.destination.epoch)).collect()
     }
 
     /// Returns the expected guest, if it comes from `peer`.
     pub(crate) fn find(&self, vm: &str, epoch: u64, peer: &str) -> Result<(VmId, Arrival), Status> {
         let vm: VmId = vm.parse().map_err(|()| ApiError::invalid("vm must be an id such as vm-17"))?;
-        let expected = self.expected();
+        let expected = self.expected.borrow();
         let arrival = expected.get(&vm).filter(|arrival| arrival.destination.epoch == epoch);
         let arrival = arrival.ok_or_else(|| ApiError::not_found(format!("{vm} is not expected here")))?;
         if peer != arrival.source.to_string() {
@@ -145,7 +166,7 @@ impl Arrivals {
         let mut expected_at = Instant::now();
         while !trust.is_gone(coming.source) && expected_at.elapsed() < last_words {
             sleep(LOOK_EVERY).await;
-            if self.expected().get(&vm).is_some_and(|arrival| arrival.destination.epoch == epoch) {
+            if self.expected.borrow().get(&vm).is_some_and(|arrival| arrival.destination.epoch == epoch) {
                 expected_at = Instant::now();
             }
         }
@@ -161,11 +182,6 @@ impl Arrivals {
             RelayChannel::Disk => Ok(self.folder(vm).join("disk")),
             RelayChannel::Unspecified => Err(ApiError::invalid("which channel?").into()),
         }
-    }
-
-    fn expected(&self) -> MutexGuard<'_, BTreeMap<VmId, Arrival>> {
-        // Every change is one call, so a panic elsewhere does not spoil it.
-        self.expected.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -352,7 +352,7 @@ impl NodeData for DataService {
         &self,
         request: Request<DescribeArrivalRequest>,
     ) -> Result<Response<DescribeArrivalReply>, Status> {
-        relay::describe(&self.host, &request).map(Response::new)
+        relay::describe(&self.host, &request).await.map(Response::new)
     }
 
     type RelayStream = relay::RelayStream;

@@ -3,6 +3,7 @@
 //! ```text
 //!   assignment ──┐
 //!   a probe ─────┤
+//!   an arrival ──┤
 //!   every 5 s ───┼──► scan ──► model::steps ──► journal ──► act, one step at a time per object ─┐
 //!   step done ───┘     ▲                                └──► report, into the outbox            │
 //!                      └────────────────────────────────────────────────────────────────────────┘
@@ -154,6 +155,7 @@ impl Executor {
                 },
                 Some(done) = self.done.recv() => self.finish(done)?,
                 () = self.host.pools.changed() => {}
+                () = self.host.arrivals.transfer_ended() => {}
                 Ok(()) = self.host.network.flushed() => {}
                 () = sleep(pause) => {}
             }

@@ -54,6 +54,9 @@ pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for a connection's header, which the peer sends right after connecting.
 const HEADER_LIMIT: Duration = Duration::from_secs(10);
+/// Both hosts learn of a migration at the same moment, so the source asks before the destination is ready. It is answered when that
+/// is, or refused after this time.
+const PREPARATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Grace period for the source's connections after its guest has arrived or the migration was given up. The source's libvirtd still
 /// queries the result.
 const LAST_WORDS: Duration = Duration::from_secs(60);
@@ -62,8 +65,9 @@ const LAST_WORDS: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// When it is not expected, or not from who asks.
-pub fn describe(host: &Host, request: &Request<DescribeArrivalRequest>) -> Result<DescribeArrivalReply, Status> {
+pub async fn describe(host: &Host, request: &Request<DescribeArrivalRequest>) -> Result<DescribeArrivalReply, Status> {
     let (asked, peer) = (request.get_ref(), host.trust.caller(request)?);
+    host.arrivals.until_expected(&asked.vm, asked.epoch, PREPARATION_TIMEOUT).await;
     let (_, Arrival { destination: found, .. }) = host.arrivals.find(&asked.vm, asked.epoch, &peer)?;
     let text = |path: &Path| path.to_string_lossy().into_owned();
     let bridge = |(mac, bridge): &(model::Mac, String)| ArrivalBridge {
@@ -124,6 +128,10 @@ pub async fn serve(host: &Arc<Host>, request: Request<Streaming<RelayRequest>>) 
             () = host.arrivals.until_unwelcome(&host.trust, vm, &coming, LAST_WORDS) => {
                 tracing::debug!(%vm, source = %coming.source, "a connection of a guest that is not expected any more was closed");
             }
+        }
+        // The source's libvirtd hangs up when the migration has ended.
+        if is_control {
+            host.arrivals.note_transfer_ended();
         }
     });
     Ok(Box::pin(ReceiverStream::new(chunks)))

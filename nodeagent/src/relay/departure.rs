@@ -37,7 +37,7 @@ use crate::{
     trust::Trust,
 };
 
-/// Timeout for the destination's response, which it gives from memory.
+/// Timeout for the destination's response, which it gives from memory, after a short wait for its preparation.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]

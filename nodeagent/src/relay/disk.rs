@@ -189,6 +189,7 @@ pub async fn receive(host: &Arc<Host>, request: Request<Streaming<SendDiskReques
     .await;
     let refused = |error: HypervisorError| Status::from(ErrorCode::Unavailable.error(error.to_string()));
     taken.map_err(|_| ApiError::internal("a blocking task was cut short"))?.map_err(refused)?;
+    host.arrivals.note_transfer_ended();
     tracing::info!(%vm, epoch = header.epoch, bytes = size_bytes, "the disk of a machine has come");
     Ok(Done {})
 }
@@ -229,8 +230,9 @@ fn write(path: &Path, size_bytes: u64, mut parts: mpsc::Receiver<Part>) -> Resul
             Part::Header(_) => return Err(ApiError::invalid("only one header may come").into()),
             Part::Data(bytes) => {
                 hasher.update(&bytes);
-                length += bytes.len() as u64;
                 file.write_all(&bytes).map_err(failed)?;
+                durable::write_behind(&file, length, bytes.len());
+                length += bytes.len() as u64;
             }
             Part::Zeros(run) => {
                 let run = usize::try_from(run).ok().filter(|run| *run <= ZEROS.len());

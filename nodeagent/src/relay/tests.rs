@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt};
 
 use api::tls::{CertificateAuthority, RecoveryKey};
+use futures::future::poll_immediate;
 use model::{NodeId, VmId};
 
 use super::*;
@@ -66,6 +67,16 @@ fn the_door_is_open_to_the_source_of_an_expected_guest_alone() {
     assert_eq!(ApiError::from(closed).code, "not-found");
     assert!(arrivals.socket(VmId(1), RelayChannel::Control).is_err(), "no libvirtd here");
     assert!(arrivals.socket(VmId(1), RelayChannel::Unspecified).is_err());
+}
+
+#[tokio::test]
+async fn a_source_that_asks_early_is_answered_when_its_guest_is_expected() {
+    let arrivals = Arrivals::new("/run/x".into(), None);
+    let mut asked = Box::pin(arrivals.until_expected("vm-1", 7, Duration::from_hours(1)));
+    arrivals.expect(VmId(2), arrival());
+    assert!(poll_immediate(&mut asked).await.is_none());
+    arrivals.expect(VmId(1), arrival());
+    assert!(poll_immediate(&mut asked).await.is_some());
 }
 
 #[tokio::test]

@@ -281,10 +281,11 @@ impl Ledger {
         turn
     }
 
-    /// Returns true while a step, the pause after a failure, a guest's shutdown or an unplugging is under way.
+    /// Returns true while a step, the pause after a failure, an arrival, a guest's shutdown or an unplugging is under way.
     fn waits(&self) -> bool {
         let observed = &self.observed;
         !self.busy.is_empty()
+            || !observed.expected.is_empty()
             || observed.failures.values().any(|failure| observed.now_millis < failure.not_before_millis)
             || observed.records.values().any(|record| record.pressed_first_millis.is_some())
             || observed.storage_records.plugs.values().any(|record| record.unplugged_millis.is_some())

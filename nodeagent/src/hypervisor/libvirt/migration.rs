@@ -156,9 +156,11 @@ pub fn migrate(h: &Libvirt, vm: VmId, to: &Destination, route: &Route, job: &Job
     let downtime = (is_old && is_emulated).then_some(ONE_PASS);
     let over = AtomicBool::new(false);
     let moved = thread::scope(|scope| {
-        scope.spawn(|| attend(&domain, job, downtime, &over));
+        let attendant = scope.spawn(|| attend(&domain, job, downtime, &over));
         let moved = domain.call("moving", |d| d.migrate_to_uri3(Some(&destination), parameters, flags));
         over.store(true, Ordering::Relaxed);
+        // The guest is paused until this step has ended.
+        attendant.thread().unpark();
         moved
     });
     // Records the result before returning it, because libvirtd forgets why a guest is off. This also shows whether the guest moved
@@ -197,7 +199,7 @@ fn attend(domain: &Handle, job: &Job, mut downtime: Option<u64>, over: &AtomicBo
                 Err(e) => tracing::debug!(error = e.message(), "a migration could not be ended just now"),
             }
         }
-        thread::sleep(domain_job::GLANCE);
+        thread::park_timeout(domain_job::GLANCE);
     }
 }
 
