@@ -20,6 +20,11 @@ use crate::{
 /// Polling interval. Four polls a second look live to a person, and are no load for the controllers.
 pub const LOOK_EVERY: Duration = Duration::from_millis(250);
 
+/// Pauses for an eighth of the time waited so far, from 20 ms up to [`LOOK_EVERY`], so that a quick change is not seen late.
+pub async fn pause(began: Instant) {
+    sleep((began.elapsed() / 8).clamp(Duration::from_millis(20), LOOK_EVERY)).await;
+}
+
 /// A heartbeat that is this old may still tell of the copy before.
 const PROGRESS_AGE: Duration = Duration::from_secs(2);
 
@@ -108,7 +113,7 @@ pub async fn until_deadline(
     args: &WaitArgs,
     give_up: Instant,
 ) -> Result<Option<Vm>, ApiError> {
-    let bar = progress_bar();
+    let (bar, began) = (progress_bar(), Instant::now());
     // Ask by id: a new machine may take the name of a deleted one.
     let body = GetVmRequest { tenant: context.tenant.clone(), vm: vm.id.clone(), stale: false };
     let (mut told, mut doubted) = (String::new(), String::new());
@@ -139,7 +144,7 @@ pub async fn until_deadline(
                 return Err(ApiError::timeout(format!("after {time} {} is still {}", vm.id, unfinished(vm, goal))));
             }
         }
-        sleep(LOOK_EVERY).await;
+        pause(began).await;
     }
 }
 

@@ -6,12 +6,12 @@ use api::{
     status::ImageSafety,
 };
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::{
     context::{Context, read, unless},
     output::printable,
-    wait::{Goal, LOOK_EVERY, WaitArgs, progress_bar, until_deadline},
+    wait::{Goal, WaitArgs, pause, progress_bar, until_deadline},
 };
 
 /// A machine with the copy that was made of it.
@@ -84,9 +84,10 @@ pub(in crate::commands) async fn until_safe(
     context: &Context,
 ) -> Result<Image, ApiError> {
     let bar = progress_bar().with_prefix(printable(&image.name).into_owned());
+    let began = Instant::now();
     while image.safety() == ImageSafety::Copying && Instant::now() < give_up {
         bar.set_message(printable(&image.safety_reason).into_owned());
-        sleep(LOOK_EVERY).await;
+        pause(began).await;
         image = get(&image.tenant, image.id.clone(), context).await?;
     }
     bar.finish_and_clear();

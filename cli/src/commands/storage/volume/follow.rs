@@ -6,14 +6,14 @@ use api::{
     status::VolumeStatus,
 };
 use indicatif::ProgressBar;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::get;
 use crate::{
     context::Context,
     output::printable,
     quantity::{exact_duration_text, size_text},
-    wait::{LOOK_EVERY, WaitArgs, note, progress_bar},
+    wait::{WaitArgs, note, pause, progress_bar},
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,12 +63,13 @@ pub(in crate::commands) async fn until(
 pub(super) struct Bar<'a> {
     shown: ProgressBar,
     wait: &'a WaitArgs,
+    began: Instant,
     give_up: Instant,
 }
 
 impl<'a> Bar<'a> {
     pub fn new(wait: &'a WaitArgs, give_up: Instant) -> Self {
-        Self { shown: progress_bar(), wait, give_up }
+        Self { shown: progress_bar(), wait, began: Instant::now(), give_up }
     }
 
     /// Shows how a thing is, and pauses until the next look.
@@ -89,7 +90,7 @@ impl<'a> Bar<'a> {
         self.shown.set_position(progress.map_or(0, |progress| progress.percent.min(100).into()));
         self.shown.set_prefix(printable(&format!("{name} {doing}")).into_owned());
         self.shown.set_message(printable(reason).into_owned());
-        sleep(LOOK_EVERY).await;
+        pause(self.began).await;
         Ok(())
     }
 }
