@@ -15,7 +15,7 @@ use std::{
 };
 
 use futures::{Stream, StreamExt, TryStreamExt};
-use model::{NodeId, State, Timestamp, format, state::Change};
+use model::{NodeId, Noun, State, Timestamp, format, state::Change};
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
     storage::{ApplyResponder, EntryResponder, RaftStateMachine},
@@ -26,7 +26,7 @@ use storage::{
     snapshot::{self, SnapshotStore},
     state::{Batch, Loaded, StateStore},
 };
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::{
     dialect::{self, Entry, Outcome, Snapshot, SnapshotMeta, StoredMembership, TypeConfig},
@@ -64,6 +64,7 @@ struct Shared {
     hashes: Mutex<Hashes>,
     feed: Feed,
     woken: Mutex<BTreeSet<NodeId>>,
+    host_news: Notify,
     applied: watch::Sender<u64>,
     last_applied: Mutex<Option<Position>>,
     /// The state's time in milliseconds. Like the feature level, it is readable without the lock, because the few threads that run
@@ -112,6 +113,7 @@ impl Machine {
             write_holds: HoldTimer::new(),
             feed,
             woken: Mutex::default(),
+            host_news: Notify::new(),
             tables,
             snapshots,
             hashes: Mutex::new(hashes),
@@ -177,6 +179,11 @@ impl Machine {
 
     pub fn take_woken(&self) -> BTreeSet<NodeId> {
         std::mem::take(&mut *self.woken())
+    }
+
+    /// See [`crate::Replica::host_news`].
+    pub async fn host_news(&self) {
+        self.shared.host_news.notified().await;
     }
 
     fn woken(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
@@ -254,9 +261,13 @@ impl Machine {
         let latest = HashAt { index: applied.index, hash: batch.hash };
         self.shared.tables.write(batch).map_err(io::Error::other)?;
         self.remember(hashes, latest);
+        let concerns_hosts = !self.woken().is_empty() || changes.iter().any(|(_, change)| change.noun == Noun::Node);
         self.shared.feed.extend(applied.index, changes);
         *self.shared.last_applied.lock().unwrap_or_else(PoisonError::into_inner) = Some(applied);
         self.shared.applied.send_replace(applied.index);
+        if concerns_hosts {
+            self.shared.host_news.notify_one();
+        }
         for (responder, outcome) in answers {
             responder.send(outcome);
         }

@@ -368,6 +368,11 @@ impl Replica {
         self.core.machine.take_woken()
     }
 
+    /// Waits until an entry has changed a node's row, or has added to [`Self::take_woken`]. Cancel-safe, and for one caller.
+    pub async fn host_news(&self) {
+        self.core.machine.host_news().await;
+    }
+
     /// Returns the id and address of every member, learners too.
     pub fn members(&self) -> BTreeMap<ControllerId, String> {
         self.core.members().into_iter().map(|(id, address)| (ControllerId(id), address)).collect()

@@ -45,26 +45,24 @@ pub async fn leadership_loop(core: SharedCore) {
 
 /// Ends the process when consensus has failed. An error of the disk has done that before, with its own words.
 pub async fn failure_loop(core: SharedCore) {
-    let mut metrics = core.raft.metrics();
-    loop {
-        let state = metrics.borrow_watched().running_state.clone();
-        if let Err(fatal) = state {
-            let stopped = core.stopping() && matches!(fatal, Fatal::Stopped);
-            if !stopped {
-                (core.on_failure)(&StorageError::Consensus(fatal.to_string()));
-            }
-            return;
-        }
-        if metrics.changed().await.is_err() {
+    // The full metrics change with every entry. These change with the leader, and close when consensus has ended.
+    let mut seldom = core.raft.server_metrics();
+    while seldom.changed().await.is_ok() {}
+    let state = core.raft.metrics().borrow_watched().running_state.clone();
+    let why = match state {
+        Err(Fatal::Stopped) if core.stopping() => return,
+        Err(fatal) => fatal.to_string(),
+        Ok(()) => {
             // Consensus also ends without an error when it panics. The process would then keep running without taking part, and
             // nothing would restart it. If the whole runtime is shutting down instead, this task ends during the sleep.
             tokio::time::sleep(LAST_WORDS).await;
-            if !core.stopping() {
-                (core.on_failure)(&StorageError::Consensus("it has panicked".into()));
+            if core.stopping() {
+                return;
             }
-            return;
+            "it has panicked".into()
         }
-    }
+    };
+    (core.on_failure)(&StorageError::Consensus(why));
 }
 
 /// Surveys all members at intervals. The leader logs once when a member stops answering.

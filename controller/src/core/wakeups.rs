@@ -4,12 +4,16 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use model::{NodeId, Noun};
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::timeout};
 
 use super::{Core, boottime};
+
+/// Entries that change no host are looked at this late, so that each does not wake a thread. A new member or level waits as long.
+const MAX_DELAY: Duration = Duration::from_millis(100);
 
 /// Wake-up signal of each session, by its node and incarnation.
 #[derive(Default)]
@@ -107,6 +111,9 @@ pub(crate) async fn run(core: Arc<Core>) {
         }
         if applied.changed().await.is_err() {
             return;
+        }
+        if !rebuilding {
+            drop(timeout(MAX_DELAY, core.replica.host_news()).await);
         }
     }
 }
