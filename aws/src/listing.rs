@@ -16,6 +16,8 @@ use crate::{
 const MAX_ROWS: u64 = 1000;
 /// Begins each cursor, so that another text is not taken for one.
 const CURSOR: &str = "after ";
+/// A key that is ordered as text, whatever its length.
+pub(crate) const TEXT_KEY: &str = "_Text";
 
 pub(crate) struct Listing {
     params: Params,
@@ -55,7 +57,7 @@ impl Call {
         }
         let position = |cursor: &String| {
             let text = String::from_utf8(BASE64_URL_SAFE_NO_PAD.decode(cursor).ok()?).ok()?;
-            text.strip_prefix(self.action)?.strip_prefix(CURSOR).map(|key| (key.len(), key.to_owned()))
+            text.strip_prefix(self.action)?.strip_prefix(CURSOR).map(|text| rank(key, text.to_owned()))
         };
         let cursor = self.text("NextToken").or_else(|| self.text("Marker"));
         let after = cursor.map(|cursor| position(&cursor).ok_or_else(wrong_cursor)).transpose()?;
@@ -97,6 +99,11 @@ impl Listing {
     /// Returns the number in the id of the last row of the page before; 0 for the first page.
     pub fn last_number(&self, cx: &Call, kind: &Kind) -> Result<u64> {
         self.after.as_ref().map_or(Ok(0), |(_, id)| cx.number_in(kind, id).map_err(|_| wrong_cursor()))
+    }
+
+    /// Returns the key of the last row of the page before.
+    pub fn last_key(&self) -> Option<&str> {
+        self.after.as_ref().map(|(_, key)| key.as_str())
     }
 
     /// Returns labels that each row of the answer has.
@@ -153,12 +160,15 @@ impl Listing {
     }
 }
 
-/// Shorter keys come first, so that numbers are in their order.
 fn position(row: &Value, key: &str) -> (usize, String) {
-    let key = written(&row[key]);
-    (key.len(), key)
+    rank(key, written(&row[key]))
 }
 
-fn wrong_cursor() -> Error {
+/// Shorter values come first, so that numbers are in their order.
+fn rank(key: &str, value: String) -> (usize, String) {
+    (if key == TEXT_KEY { 0 } else { value.len() }, value)
+}
+
+pub(crate) fn wrong_cursor() -> Error {
     Error::new("InvalidNextToken", "The token of the page is not one that this action gave.")
 }

@@ -6,7 +6,10 @@ use api::{
 };
 
 use super::{interfaces, network_acls, security_groups};
-use crate::prelude::*;
+use crate::{
+    listing::{TEXT_KEY, wrong_cursor},
+    prelude::*,
+};
 
 pub(crate) const ACTIONS: &[Action] = actions! {
     CreateTags => create, "Keys that begin with `trefoil:` are refused, and so are control characters. A terminated instance counts as not found.";
@@ -153,9 +156,13 @@ async fn native(cx: &Call, id: &str) -> Result<String> {
     if exists { Ok(thing(&row, &part)) } else { Err(kind.not_found(id)) }
 }
 
+fn kind_of(row: &str) -> Option<&'static Kind> {
+    ROWS.into_iter().find(|kind| row.rsplit_once('-').is_some_and(|(prefix, _)| prefix == kind.native))
+}
+
 /// Returns the kind and the id of a row or of its part, if EC2 knows it.
 fn resource(cx: &Call, row: &str, part: &str) -> Option<(&'static Kind, String)> {
-    let kind = ROWS.into_iter().find(|kind| row.rsplit_once('-').is_some_and(|(prefix, _)| prefix == kind.native))?;
+    let kind = kind_of(row)?;
     Some(match part.split_once('-') {
         None if part.is_empty() => (kind, cx.id(kind, row)),
         None if part == "acl" => (&network_acls::ACL, cx.id(&network_acls::ACL, row)),
@@ -185,19 +192,39 @@ async fn describe(cx: &Call) -> Answer {
     let aliases = [("tag-key", "Key"), ("tag-value", "Value")];
     let filters = Params::of(&json!({ "Filters": filters }));
     let filters = crate::filter::take(&filters, cx.model, "TagDescription", &aliases)?;
-    let list = cx.listing("TagDescription", "_Position", &[])?;
-    let things = all!(cx, ListLabels, things, proto::ListLabelsRequest::default())?;
-    let mut rows = Vec::new();
-    for (row, labels) in things.iter().filter_map(|thing| Some((&thing.id, thing.labels.as_ref()?))) {
-        let parts = labels.parts.iter().map(|part| (part.part.as_str(), &part.values));
-        for (part, values) in parts.chain([("", &labels.values)]) {
-            let Some((kind, id)) = resource(cx, row, part) else { continue };
-            rows.extend(values.iter().map(|proto::Label { key, value }| {
-                let position = format!("{id} {key}");
-                json!({ "ResourceId": id, "ResourceType": kind.resource, "Key": key, "Value": value, "_Position": position })
-            }));
-        }
+    let mut list = cx.listing("TagDescription", TEXT_KEY, &[])?;
+    let mut next = Some(list.last_key().map(row_before).transpose()?.unwrap_or_default());
+    let (mut filter_time, mut read) = (crate::filter::MAX_CPU_TIME, 0);
+    while let Some((after, missing)) = next.zip(list.batch()) {
+        // Batches grow while the filters pass few rows.
+        let limit = missing.max(read).min(MAX_RESOURCES as u32);
+        let request = proto::ListLabelsRequest { tenant: cx.tenant(), after, limit, ..Default::default() };
+        let reply = cx.read(calls::ListLabels, request).await?;
+        let mut rows = reply.things.iter().flat_map(|thing| described(cx, thing)).collect();
+        crate::filter::retain(&filters, &mut rows, &mut filter_time)?;
+        list.add(rows)?;
+        (next, read) = (Some(reply.next).filter(|it| !it.is_empty()), read.saturating_add(limit));
     }
-    crate::filter::retain(&filters, &mut rows, &mut { crate::filter::MAX_CPU_TIME })?;
-    list.page("Tags", rows)
+    list.page("Tags", Vec::new())
+}
+
+/// Returns the tags of a row and of its parts. Their keys begin with the row's place in the native list.
+fn described(cx: &Call, thing: &proto::LabeledThing) -> Vec<Value> {
+    let (Some(labels), Some(noun)) = (&thing.labels, Noun::from_word(&thing.noun)) else { return Vec::new() };
+    let (row, mut tags) = (&thing.id, Vec::new());
+    let parts = labels.parts.iter().map(|part| (part.part.as_str(), &part.values));
+    for (part, values) in parts.chain([("", &labels.values)]) {
+        let Some((kind, id)) = resource(cx, row, part) else { continue };
+        tags.extend(values.iter().map(|proto::Label { key, value }| {
+            let position = format!("{:03}{:020} {row} {id} {key}", noun as u8, number_of(row));
+            json!({ "ResourceId": id, "ResourceType": kind.resource, "Key": key, "Value": value, TEXT_KEY: position })
+        }));
+    }
+    tags
+}
+
+/// Returns the native cursor from which the row of this tag is listed again: a page may end among a row's tags.
+fn row_before(position: &str) -> Result<String> {
+    let row = position.split(' ').nth(1).unwrap_or_default();
+    Ok(format!("{}-{}", kind_of(row).ok_or_else(wrong_cursor)?.native, number_of(row).saturating_sub(1)))
 }

@@ -47,6 +47,10 @@ pages = ec2.get_paginator("describe_tags").paginate(Filters=[{"Name": "key", "Va
 assert [len(page["Tags"]) for page in pages] == [5, 3]
 first = found(("key", "run"), MaxResults=5)
 assert len(found(("key", "run"), NextToken=first["NextToken"])["Tags"]) == 3
+# A page may end among the tags of one row.
+own = [{"Name": "resource-id", "Values": list(kinds)}]
+pages = ec2.get_paginator("describe_tags").paginate(Filters=own, PaginationConfig={"PageSize": 1})
+assert [tag for page in pages for tag in page["Tags"]] == found(("resource-id", *kinds))["Tags"]
 
 # A value is replaced, may be empty, and comes back as it was sent.
 ec2.create_tags(Resources=[vm], Tags=[*tags(kind=ODD, empty=""), {"Key": ODD}])

@@ -157,13 +157,24 @@ pub(super) async fn describe(cx: &Call) -> Answer {
         }
     }
     let list = cx.listing("SecurityGroupRule", "SecurityGroupRuleId", &[])?;
-    let list = list.among("SecurityGroupRuleIds", "SecurityGroupRuleId", RULE.missing)?;
+    let mut list = list.among("SecurityGroupRuleIds", "SecurityGroupRuleId", RULE.missing)?;
     let wanted = list.wanted("SecurityGroupRuleIds").iter().map(|id| Ok(which_rule(cx, id)?.0));
     let wanted = wanted.collect::<Result<Vec<String>>>()?;
-    let groups = all(cx).await?;
-    let groups = groups.iter().filter(|group| wanted.is_empty() || wanted.contains(&group.id));
-    let rows = groups.flat_map(|group| group.listed.iter().map(move |rule| described(cx, group, rule)));
-    list.page("SecurityGroupRules", rows.collect())
+    let rows = |group: &SecurityGroup| group.listed.iter().map(|rule| described(cx, group, rule)).collect::<Vec<_>>();
+    let mut groups = all(cx).await?;
+    if !wanted.is_empty() {
+        return list
+            .page("SecurityGroupRules", groups.iter().filter(|it| wanted.contains(&it.id)).flat_map(rows).collect());
+    }
+    let first = list.last_number(cx, &RULE)? / NUMBERS;
+    groups.sort_by_key(|group| number_of(&group.id));
+    for group in groups.iter().filter(|group| number_of(&group.id) >= first) {
+        if list.batch().is_none() {
+            break;
+        }
+        list.add(rows(group))?;
+    }
+    list.page("SecurityGroupRules", Vec::new())
 }
 
 /// Returns the members that a rule and a revoked rule have in common.
