@@ -43,15 +43,18 @@ impl Service {
         tasks_of: fn(&State, &Telemetry, &T) -> Vec<proto::Task>,
     ) {
         let mut next = Some(T::Id::default());
-        while let Some(from) = next {
+        while let Some(after) = next {
             next = self.core.replica.read(|state| {
-                let mut rows = T::table(state).range((Bound::Included(from), Bound::Unbounded)).map(|(_, row)| row);
-                let own = rows
-                    .by_ref()
-                    .take(ROWS_AT_ONCE)
-                    .filter(|row| row.is_there() && tenant.is_none_or(|it| row.tenant() == it));
-                self.core.with_telemetry(|telemetry| add(list, own.flat_map(|row| tasks_of(state, telemetry, row))));
-                rows.next().map(Owned::id)
+                let rows: Box<dyn Iterator<Item = &T>> = match tenant {
+                    Some(tenant) => Box::new(state.owned_after::<T>(tenant, after)),
+                    None => {
+                        Box::new(T::table(state).range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, row)| row))
+                    }
+                };
+                let mut last = None;
+                let rows = rows.take(ROWS_AT_ONCE).inspect(|row| last = Some(row.id())).filter(|row| row.is_there());
+                self.core.with_telemetry(|telemetry| add(list, rows.flat_map(|row| tasks_of(state, telemetry, row))));
+                last
             });
             yield_now().await;
         }
