@@ -20,6 +20,7 @@ use tokio_stream::Stream;
 use tonic::metadata::{Ascii, MetadataValue};
 
 mod archived_spans;
+mod audit_index;
 pub(crate) mod authority;
 pub(crate) mod backup;
 pub(crate) mod caller;
@@ -77,6 +78,7 @@ pub(crate) struct Core {
     pub wakeups: Wakeups,
     pub use_rankings: use_ranking::UseRankings,
     pub archived_spans: archived_spans::ArchivedSpans,
+    pub audit_index: audit_index::AuditIndex,
     pub calls: durations::Calls,
     /// Limits how many sessions compute an assignment at once, so that a burst cannot starve other requests.
     pub turns: Semaphore,
@@ -186,6 +188,7 @@ impl Core {
             wakeups: Wakeups::default(),
             use_rankings: Default::default(),
             archived_spans: Default::default(),
+            audit_index: Default::default(),
             calls: Default::default(),
             turns: Semaphore::new(turns()),
             resumed: Semaphore::new(1),

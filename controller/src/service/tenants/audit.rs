@@ -1,5 +1,7 @@
 //! Reads audit trails, newest record first. Also records accesses that change no row.
 
+use std::sync::PoisonError;
+
 use api::{error::ApiError, proto};
 use model::{
     Command, Noun, Request, RequestId, State, UserCommand,
@@ -52,13 +54,20 @@ impl Service {
         let (trail, kept, existed) = found?;
         let read = move |core: &Core| {
             let mut page = proto::ListAuditReply::default();
-            for (read, number) in (kept.start..kept.end.min(before)).rev().enumerate() {
+            let index = core.audit_index.of(trail);
+            let mut index = index.lock().unwrap_or_else(PoisonError::into_inner);
+            index.follow(&kept);
+            let mut before = kept.end.min(before);
+            for read in 0..=MAX_READ {
+                let Some(number) = index.candidate(before, &body.by, &body.on) else { break };
+                before = number;
                 if read == MAX_READ || page.records.len() == limit {
                     page.next = (number + 1).to_string();
                     break;
                 }
                 let is_wanted = |record: &Record| record.number == number && record.at.0 >= body.since_millis;
                 let Some(record) = core.archived(audit::key(trail, number))?.filter(is_wanted) else { break };
+                index.note(number, [&record.user, &record.id, &record.name]);
                 // The outcome is newer, and stands for its request.
                 let is_told = |shown: &proto::AuditRecord| shown.request == record.request.to_string();
                 if record.action == PASSWORD_ASKED && page.records.iter().any(is_told) {
