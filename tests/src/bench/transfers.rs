@@ -1,6 +1,7 @@
 //! Times the commands that move a disk's bytes, beside `qemu-img convert` with a flush, on two real hosts and at two sizes.
 //!
-//! The stock tool copies within one file system. It is run once for each copy that the command leaves.
+//! The stock tool copies within one file system. It is run once for each copy that the command leaves, and compresses
+//! the first copy of a backup, as a host does.
 
 use std::{
     collections::BTreeMap,
@@ -71,7 +72,8 @@ fn round(cloud: &Cloud, mib: u64) -> Result<Vec<(&'static str, [f64; 2])>> {
         let began = Instant::now();
         typed(line)?;
         let seconds = began.elapsed().as_secs_f64();
-        times.push((what, [seconds, (0..copies).map(|_| convert(&source)).sum::<Result<f64>>()?]));
+        let stock = (0..copies).map(|copy| convert(&source, what == "backup" && copy == 0));
+        times.push((what, [seconds, stock.sum::<Result<f64>>()?]));
         anyhow::Ok(())
     };
     timed("import", 2, &format!("image import {} --name disk --format raw", source.display()))?;
@@ -101,10 +103,13 @@ fn round(cloud: &Cloud, mib: u64) -> Result<Vec<(&'static str, [f64; 2])>> {
     Ok(times)
 }
 
-fn convert(source: &Path) -> Result<f64> {
+fn convert(source: &Path, compresses: bool) -> Result<f64> {
     let (target, began) = (source.with_extension("qcow2"), Instant::now());
     let mut convert = Command::new("qemu-img");
     convert.args(["convert", "-t", "writeback", "-f", "raw", "-O", "qcow2"]).args([source, &target]);
+    if compresses {
+        convert.args(["-c", "-W", "-o", "compression_type=zstd"]);
+    }
     finish("qemu-img convert", &convert.output()?)?;
     let seconds = began.elapsed().as_secs_f64();
     fs::remove_file(target)?;
