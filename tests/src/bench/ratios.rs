@@ -38,7 +38,7 @@ pub fn of(results: &Results) -> Vec<Ratio> {
     let write = Operation::Write;
     add(format!("writes, {WRITERS} clients ÷ {ETCD_LEADER}"), rate(TREFOIL, write), rate(ETCD_LEADER, write));
     for it in &results.transfers {
-        add(format!("{} of {} MiB ÷ qemu-img", it.what, it.mib), Some(it.seconds), Some(it.stock_seconds));
+        add(format!("{} of {} MiB ÷ the stock tool", it.what, it.mib), Some(it.seconds), Some(it.stock_seconds));
     }
     if let Some(bill) = &results.bill {
         add("a bill's memory at ten times the archived lines".into(), Some(bill.mib[1]), Some(bill.mib[0]));

@@ -1,7 +1,7 @@
 //! Times the commands that move a disk's bytes, beside `qemu-img convert` with a flush, on two real hosts and at two sizes.
 //!
 //! The stock tool copies within one file system. It is run once for each copy that the command leaves, and compresses
-//! the first copy of a backup, as a host does.
+//! the first copy of a backup, as a host does. A live migration is compared with `virsh migrate`, without encryption.
 
 use std::{
     collections::BTreeMap,
@@ -19,6 +19,7 @@ use testkit::cloud::{Cloud, finish};
 use super::{TENANT, tenant::FACTOR};
 
 const ROUNDS: usize = 3;
+const LIVE: &str = "migration, live";
 
 #[derive(Debug, Serialize)]
 pub struct Transfer {
@@ -72,7 +73,10 @@ fn round(cloud: &Cloud, mib: u64) -> Result<Vec<(&'static str, [f64; 2])>> {
         let began = Instant::now();
         typed(line)?;
         let seconds = began.elapsed().as_secs_f64();
-        let stock = (0..copies).map(|copy| convert(&source, what == "backup" && copy == 0));
+        let stock = (0..copies).map(|copy| match what {
+            LIVE => virsh_migrate(cloud, &source, mib),
+            _ => convert(&source, what == "backup" && copy == 0),
+        });
         times.push((what, [seconds, stock.sum::<Result<f64>>()?]));
         anyhow::Ok(())
     };
@@ -87,7 +91,7 @@ fn round(cloud: &Cloud, mib: u64) -> Result<Vec<(&'static str, [f64; 2])>> {
     cloud.run(&["lab", "exec", host?, "sh", "-c", &write])?;
     timed("migration, stopped", 1, "vm migrate web --wait")?;
     typed("vm start web --wait")?;
-    timed("migration, live", 1, "vm migrate web --wait")?;
+    timed(LIVE, 1, "vm migrate web --wait")?;
     timed("backup", 2, "backup create web --full --wait")?;
     timed("clone", 1, "vm clone web twin --stopped --wait")?;
     typed("vm stop web --grace 0 --wait")?;
@@ -113,5 +117,32 @@ fn convert(source: &Path, compresses: bool) -> Result<f64> {
     finish("qemu-img convert", &convert.output()?)?;
     let seconds = began.elapsed().as_secs_f64();
     fs::remove_file(target)?;
+    Ok(seconds)
+}
+
+/// Moves a domain of the flavor's size from the first host to the second, with a disk that has the source's bytes.
+fn virsh_migrate(cloud: &Cloud, source: &Path, mib: u64) -> Result<f64> {
+    let (dir, source) = (cloud.dir().display(), source.display());
+    let on = |host, script: String| {
+        cloud.run(&["lab", "exec", host, "sh", "-ec", &format!("mkdir -pm 777 {dir}/plain; cd {dir}/plain; {script}")])
+    };
+    for host in ["h1", "h2"] {
+        let xml = format!(
+            "<domain type='qemu'><name>plain</name><uuid>{}</uuid><memory unit='MiB'>96</memory><os><type>hvm</type></os>\
+             <devices><disk><driver type='qcow2'/><source file='{dir}/plain/{host}.qcow2'/><target dev='vda'/></disk></devices>\
+             </domain>",
+            uuid::Uuid::max()
+        );
+        fs::write(format!("{dir}/{host}.xml"), xml)?;
+    }
+    on("h1", format!("qemu-img convert -t writeback -f raw -O qcow2 {source} h1.qcow2; virsh create ../h1.xml"))?;
+    let began = Instant::now();
+    let migrate = format!(
+        "qemu-img create -f qcow2 h2.qcow2 {mib}M; virsh migrate --live --p2p --copy-storage-all --xml ../h2.xml \
+         --migrateuri unix://$PWD/memory --disks-uri unix://$PWD/disk plain qemu+unix:///system?socket={dir}/h2/run/libvirt/libvirt-sock"
+    );
+    on("h1", migrate)?;
+    let seconds = began.elapsed().as_secs_f64();
+    on("h2", "virsh destroy plain; rm ./*".into())?;
     Ok(seconds)
 }
