@@ -195,3 +195,14 @@ fn an_import_has_left_only_if_its_old_file_was_seen_unchanged_after_the_copy() {
     moved.leaving.insert(VmId(1));
     assert_eq!(told(&moved), None, "the last look is still to come");
 }
+
+#[test]
+fn a_host_that_expects_a_guest_keeps_scanning() {
+    let (assignment, mut ledger) = (coming().into(), Ledger::default());
+    ledger.obey(&assignment).unwrap();
+    let Observed { networks, images, .. } = ready();
+    let scan = Scan { networks: Some(networks), images, expected: [(VmId(1), 9)].into(), ..Scan::default() };
+    ledger.see(scan, Some(&assignment), 0);
+    let turn = ledger.turn(false);
+    assert!(turn.begin.is_empty() && !turn.calm, "{turn:?}");
+}
