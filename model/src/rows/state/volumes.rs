@@ -29,6 +29,8 @@ pub(crate) struct StorageIndex {
     pub of_clone: OrdMap<VolumeId, VolumeSnapshotId>,
     /// The volumes that stand on each snapshot.
     pub clones: OrdMap<VolumeSnapshotId, OrdSet<VolumeId>>,
+    /// The volumes whose place each one has taken directly.
+    pub predecessors: OrdMap<VolumeId, OrdSet<VolumeId>>,
     /// Each VM's snapshots that pools hold.
     pub pool_snapshots: OrdMap<VmId, OrdSet<ImageId>>,
     pub backups: OrdMap<VolumeId, OrdSet<ImageId>>,
@@ -116,6 +118,7 @@ impl Index {
         list(&mut index.by_base, row.base, id, adds);
         list(&mut index.overlays, row.overlay.as_ref().map(|it| (row.pool, it.file.path.clone())), id, adds);
         list(&mut index.clones, row.clone_of, id, adds);
+        list(&mut index.predecessors, row.successor, id, adds);
         list(&mut index.by_node, row.claim.map(|claim| claim.placement.node), id, adds);
         for file in row.file.into_iter().chain(row.coming) {
             list(&mut index.by_node, Some(file.node), id, adds);

@@ -94,10 +94,18 @@ impl State {
             .map_or(Ok(()), |why| Err(Rejection::Stale(format!("no volume is reverted now: {why}"))))
     }
 
-    /// Iterates over the volumes whose place this one has taken, by moves and reverts.
+    /// Iterates over the volumes whose place this one has taken, by moves and reverts, by name.
     pub fn former_volumes<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = &'a Volume> {
+        let (mut open, mut found) = (vec![volume.id], Vec::new());
         // A successor has a higher id, so this ends.
-        let successors = move |it: &Volume| std::iter::successors(it.successor, |id| self.volumes.get(id)?.successor);
-        self.owned::<Volume>(volume.tenant).filter(move |it| successors(it).any(|id| id == volume.id))
+        while let Some(id) = open.pop() {
+            for id in self.index.storage.predecessors.get(&id).into_iter().flatten() {
+                found.extend(self.volumes.get(id));
+                open.push(*id);
+            }
+        }
+        found.retain(|it: &&Volume| it.tenant == volume.tenant && !it.hidden);
+        found.sort_by(|a, b| a.name.cmp(&b.name));
+        found.into_iter()
     }
 }
