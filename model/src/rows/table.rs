@@ -129,6 +129,10 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Clone + Serialize + Deser
         self.kept = Some(encode);
     }
 
+    pub(crate) fn stop_keeping(&mut self) {
+        self.kept = None;
+    }
+
     fn note_before(&mut self, key: &K) {
         if let Some(encode) = self.kept {
             self.before

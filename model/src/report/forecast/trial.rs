@@ -16,7 +16,7 @@ pub(super) struct Trial<'a> {
 impl<'a> Trial<'a> {
     pub fn of(cloud: &Forecaster<'a>) -> Self {
         let now = cloud.now.max(cloud.state.now());
-        Self { state: cloud.state.clone(), telemetry: cloud.telemetry, now, index: cloud.index }
+        Self { state: cloud.state.without_history(), telemetry: cloud.telemetry, now, index: cloud.index }
     }
 
     /// Returns whether the command was accepted.
