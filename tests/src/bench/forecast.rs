@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use api::{
     client::{Client, new_request_id},
-    proto::{GetStatusRequest, Setting},
+    error::ApiError,
+    proto::{CloudStatus, GetStatusRequest, Setting},
 };
 use serde::Serialize;
 use testkit::{chance::Chance, cluster::Cluster, wait::Wait};
@@ -27,23 +28,27 @@ pub struct Forecasting {
     pub busy_p99_millis: f64,
 }
 
+/// Waits until this controller's forecasts are of the present state.
+pub(super) async fn until_current(client: &Client) -> anyhow::Result<()> {
+    let began = Instant::now();
+    let is_new = |age| u128::from(age) <= began.elapsed().as_millis();
+    let is_current = async || status(client).await.is_ok_and(|it| it.forecast_age_millis.is_some_and(is_new));
+    Wait::new("the forecasts are current", Duration::from_secs(600))
+        .every(Duration::from_secs(1))
+        .until(is_current)
+        .await
+}
+
+async fn status(client: &Client) -> Result<CloudStatus, ApiError> {
+    client.read(GetStatusRequest::default(), async |mut stub, it| stub.get_status(it).await).await
+}
+
 /// Alternates between times of this length without and with forecasts. A changed setting makes them due.
 pub(super) async fn measure(cluster: &Cluster, client: &Client, time: Duration) -> anyhow::Result<Forecasting> {
     let stores = store::clients(cluster, super::CONNECTIONS)?;
-    let status =
-        async || client.read(GetStatusRequest::default(), async |mut stub, it| stub.get_status(it).await).await;
     let (mut quiet, mut busy) = (load::histogram(), load::histogram());
     for round in 0..ROUNDS {
-        let began = Instant::now();
-        let is_current = async || {
-            status().await.is_ok_and(|it| {
-                it.forecast_age_millis.is_some_and(|age| u128::from(age) <= began.elapsed().as_millis())
-            })
-        };
-        Wait::new("the forecasts are current", Duration::from_secs(600))
-            .every(Duration::from_millis(200))
-            .until(is_current)
-            .await?;
+        until_current(client).await?;
         quiet.add(write(&stores, time).await)?;
         let change = async {
             for value in 0..time.as_secs().max(1) {
@@ -63,7 +68,7 @@ pub(super) async fn measure(cluster: &Cluster, client: &Client, time: Duration) 
     }
     let [quiet_p99_millis, busy_p99_millis] = [quiet, busy].map(|it| it.value_at_quantile(0.99) as f64 / 1000.0);
     Ok(Forecasting {
-        seconds: status().await?.forecast_duration_millis as f64 / 1000.0,
+        seconds: status(client).await?.forecast_duration_millis as f64 / 1000.0,
         quiet_p99_millis,
         busy_p99_millis,
     })

@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 use testkit::cluster::{Cluster, Share};
 
-use super::{MEMBERS, fleet::Fleet, growth::client, populate, tenant::FACTOR};
+use super::{MEMBERS, fleet::Fleet, forecast, growth::client, populate, tenant::FACTOR};
 use crate::receivers::Receivers;
 
 const MACHINES_OF_A_HOST: usize = 250;
@@ -78,6 +78,10 @@ async fn grow(root: &Path, machines: usize, hosts: usize, webhook: &str) -> Resu
     let words: Vec<&str> = ["receiver", "create", "hook"].into_iter().chain(webhook.split(' ')).collect();
     populate::command(&cluster, &words)?;
     populate::at_rest(&cluster).await?;
+    // The forecasts of the last changes belong to the cost of those.
+    for client in &clients {
+        forecast::until_current(client).await?;
+    }
     Ok((cluster, fleet))
 }
 
